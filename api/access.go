@@ -125,7 +125,7 @@ func (s *server) requireUploader(h handler) handler {
 // accept pushes.
 func (s *server) checkMirrorAllowsPush(repo string, act auth.Action) error {
 	if act == auth.Push && s.isMirrored(repo) {
-		return s.mirror.Pushes(repo)
+		return s.Mirror.Pushes(repo)
 	}
 	return nil
 }

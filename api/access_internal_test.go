@@ -83,7 +83,7 @@ func TestNamesOfAMember(t *testing.T) {
 
 // namingMirror has the upstream up.example, or with isWildcard all hosts, and has taken over old.example.
 type namingMirror struct {
-	basicMirror
+	Mirror
 	isWildcard bool
 }
 
@@ -100,6 +100,8 @@ func (m namingMirror) Resolve(host, name string) (string, bool) {
 func (namingMirror) TakenOverName(host, name string) (string, bool) {
 	return "old.example/" + strings.TrimPrefix(name, "old.example/"), host == "old.example" || (host == "" && strings.HasPrefix(name, "old.example/"))
 }
+
+func (namingMirror) HasCentre() (has, isOffline bool) { return false, false }
 
 func (namingMirror) CentreNames() []string { return []string{"centre.example"} }
 
@@ -119,7 +121,7 @@ func TestWhichServiceIsAPrefixOfThePath(t *testing.T) {
 		{"other.example:5000", true, false},
 		{"other.example/a", true, false},
 	} {
-		s := &server{dependencies: dependencies{mirror: namingMirror{isWildcard: row.isWildcard}}}
+		s := &server{Config: Config{Mirror: namingMirror{isWildcard: row.isWildcard}}}
 		if got := s.isHostPrefix(row.host); got != row.want {
 			t.Errorf("%+v: it is a prefix: %t", row, got)
 		}
@@ -129,7 +131,7 @@ func TestWhichServiceIsAPrefixOfThePath(t *testing.T) {
 // TestNamesOfThisRegistry needs neither the members nor the client's origin, so the server has no other parts.
 func TestNamesOfThisRegistry(t *testing.T) {
 	t.Parallel()
-	s := &server{Config: Config{RegistryName: "own.example"}, dependencies: dependencies{mirror: namingMirror{isWildcard: true}}}
+	s := &server{Config: Config{RegistryName: "own.example", Mirror: namingMirror{isWildcard: true}}}
 	longest := strings.Repeat("a", 255)
 	for _, row := range []struct {
 		ns, name, want string

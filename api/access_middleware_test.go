@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -263,7 +264,7 @@ func TestWhoCountsAgainstARateLimit(t *testing.T) {
 
 // mirrorOfApp mirrors the repository app.
 type mirrorOfApp struct {
-	api.BasicMirror
+	apitest.Mirror
 	refusal *error
 }
 
@@ -424,13 +425,13 @@ func TestOnlyAuditorsLearnWhichSiteKeepsAnImage(t *testing.T) {
 	})
 }
 
-type keepingDeleter struct{}
+type keepingDeleter struct{ apitest.Deleter }
 
 func (keepingDeleter) Delete(context.Context, admin.DeletionRequest) (admin.Deletion, error) {
 	return admin.Deletion{InUse: []string{"pinned for sites shop-1", "running"}}, nil
 }
 
-type keepingExplainer struct{}
+type keepingExplainer struct{ apitest.ImageExplainer }
 
 func (keepingExplainer) ExplainImage(context.Context, string, digest.Digest) (admin.ImageRetention, error) {
 	return admin.ImageRetention{Reasons: []string{"tagged next"}}, nil

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -83,12 +84,12 @@ func (n *node) apply(t testing.TB, text string) {
 
 func (n *node) replacePolicy(t testing.TB, d auth.Document) {
 	t.Helper()
-	_, revision, err := n.auth.Document()
+	text, err := settings.EncodeYAML(d)
 	if err != nil {
 		t.Fatal(err)
 	}
-	//lint:ignore SA1019 it sets the policy alone, without the checks of a whole document
-	if _, err := n.auth.Apply(t.Context(), "test", d, revision); err != nil {
+	policy := settings.Document{Store: api.Settings(n.catalog), Sections: []settings.Section{n.auth.PolicySection()}}
+	if _, _, err := policy.Apply(t.Context(), text, settings.ApplyOptions{Actor: "test"}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -275,7 +276,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 					if (want == ok && got.status/100 != 2) || (want != ok && got.status != want) {
 						t.Errorf("got %d %s, want %d", got.status, got.body, want)
 					}
-					if challenge := got.header.Get("WWW-Authenticate"); (want == login) != strings.HasPrefix(challenge, "Bearer realm=\""+n.url+"/token\"") {
+					if challenge := got.header.Get("WWW-Authenticate"); (want == login) != strings.HasPrefix(challenge, "Bearer realm=\""+n.url+"/v2/token\"") {
 						t.Errorf("challenge %q", challenge)
 					}
 				})
@@ -373,7 +374,7 @@ func TestTokens(t *testing.T) {
 
 		// What it is not for: the client is told what to ask for.
 		n.do(t, "GET", other, pull, nil).want(t, 401, head{
-			"WWW-Authenticate": `Bearer realm="` + n.url + `/token",service="flotilla",scope="repository:team-a/other:pull",error="insufficient_scope"`,
+			"WWW-Authenticate": `Bearer realm="` + n.url + `/v2/token",service="flotilla",scope="repository:team-a/other:pull",error="insufficient_scope"`,
 		})
 		n.do(t, "POST", "/v2/team-a/app/blobs/uploads/", pull, nil).refused(t, 401, "UNAUTHORIZED")
 		n.do(t, "GET", "/flotilla/v1/accounts", n.token(t, root, "repository:team-a/app:*"), nil).refused(t, 401, "UNAUTHORIZED")
@@ -429,36 +430,12 @@ func TestPolicyOfAnotherRevision(t *testing.T) {
 	})
 }
 
-// TestNamesThatOlderNodesCannotRead: they would deny everybody.
-func TestNamesThatOlderNodesCannotRead(t *testing.T) {
+func TestRulesCanNameAnAddress(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
 		const document = `{rules: [{who: [joe@example.org], repositories: ["x"], allow: [pull]}]}`
-		for level, status := range map[uint32]int{4: 400, metadata.FeatureLevel: 200} {
-			n := newNodeOfLevel(t, level, nil)
-			if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {
-				t.Fatal(err)
-			}
-			n.do(t, "PUT", "/flotilla/v1/policy", as(root), document).want(t, status, nil)
-		}
-	})
-}
-
-// TestUpstreamsWaitForAllMembers: older nodes would take its images for the mesh's own.
-func TestUpstreamsWaitForAllMembers(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		for level, why := range map[uint32]string{4: "once all members run version 0.2.0", metadata.FeatureLevel: "does not mirror other registries"} {
-			n := newNodeOfLevel(t, level, nil)
-			if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {
-				t.Fatal(err)
-			}
-			answer := n.do(t, "POST", "/flotilla/v1/upstreams", as(root), `{"host":"docker.io"}`)
-			if answer.status != 400 || !strings.Contains(answer.body, why) {
-				t.Errorf("level %d: %d %s, want %q", level, answer.status, answer.body, why)
-			}
-			n.do(t, "PUT", "/flotilla/v1/policy", as(root), "upstreams: [{host: docker.io}]").want(t, 400, nil)
-		}
+		n.do(t, "PUT", "/flotilla/v1/policy", as(root), document).want(t, 200, nil)
 	})
 }
 

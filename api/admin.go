@@ -54,6 +54,16 @@ type Archive interface {
 	// Restore loads an archive from Backup into a mesh that has no repositories yet. It returns a
 	// summary of the archive for the JSON response.
 	Restore(ctx context.Context, r io.Reader) (any, error)
+	// BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
+	// allowsStale needs no leader. known has a line "DIGEST SIZE" for each blob to omit, in the order
+	// of the digests.
+	BackupBestEffort(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
+	// BackupUnconfirmed is like BackupBestEffort, but leaves the time of the last backup to RecordBackup.
+	BackupUnconfirmed(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
+	// RecordBackup notes that a current and complete backup was made just now.
+	RecordBackup(blobs bool)
+	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
+	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
 }
 
 // Checker verifies this node's stored data.
@@ -65,7 +75,7 @@ type Checker interface {
 	StateHash(ctx context.Context) (index uint64, hash string, err error)
 }
 
-// Admin holds the operations behind the admin API. They can be called on any node.
+// Admin holds the operations behind the admin API. They can be called on any node. All are required.
 type Admin struct {
 	// Check verifies an operator token, and returns the reason if it is invalid.
 	Check func(token string) error
@@ -74,53 +84,47 @@ type Admin struct {
 	Archive
 	Checker
 	Pinner
-	UpstreamKeeper // optional; nil if mirroring is not supported
-	Syncer         // optional; nil if mirroring is not supported
-	Dropper        // optional
-	Tuner          // optional
-	ZoneTuner      // optional
+	UpstreamKeeper
+	Syncer
+	Dropper
+	Tuner
+	ZoneTuner
 
-	Broken  BrokenImages   // optional
-	Bundles Bundles        // optional
-	Switch  UpstreamSwitch // optional
-	Tags    TagSetter      // optional
-	Site    EdgeSite       // optional
-	Quotas  Quotas         // optional
+	Broken  BrokenImages
+	Bundles Bundles
+	Switch  UpstreamSwitch
+	Site    EdgeSite
+	Quotas  Quotas
 
-	Deleter   Deleter        // optional
-	Undeleter Undeleter      // optional
-	Retention Retention      // optional
-	Explainer ImageExplainer // optional
-	Webhooks  Webhooks       // optional
-	Verifier  Verifier       // optional
-	Blocks    Blocks         // optional
-	Secrets   Secrets        // optional
-	Machines  Machines       // optional
-	Findings  Findings       // optional
-	Releases  Releases       // optional
-	Bucket    bucketService  // optional
+	Deleter   Deleter
+	Undeleter Undeleter
+	Retention Retention
+	Explainer ImageExplainer
+	Webhooks  Webhooks
+	Verifier  Verifier
+	Blocks    Blocks
+	Secrets   Secrets
+	Machines  Machines
+	Findings  Findings
+	Releases  Releases
+	Bucket    Bucket
+	Failover  Failover
 
-	Failover failoverService // optional
+	MirrorEditor  MirrorEditor
+	WebhookEditor WebhookEditor
 
-	MirrorEditor  MirrorEditor  // optional
-	WebhookEditor WebhookEditor // optional
-
-	// Forecast tells what images will take on the links of sites. It is optional.
+	// Forecast tells what images will take on the links of sites.
 	Forecast func(ctx context.Context, query admin.ForecastQuery) (admin.Forecast, error)
-	// IsTagOmitted reports whether the registry API leaves a tag out of its tag list. It is optional.
+	// IsTagOmitted reports whether the registry API leaves a tag out of its tag list.
 	IsTagOmitted func(ctx context.Context, repo, tag string) bool
-	// WriteDiagnostics writes a tar archive of all nodes for a bug report. It is optional.
+	// WriteDiagnostics writes a tar archive of all nodes for a bug report.
 	WriteDiagnostics func(ctx context.Context, w io.Writer, cpuProfile time.Duration) error
-	// DescribeNeeds names the signatures and attestations that a tag needs. It is optional.
+	// DescribeNeeds names the signatures and attestations that a tag needs.
 	DescribeNeeds func(repo, tag string) ([]string, error)
 
 	// Sections are the sections of the configuration document that follow the access policy. The
-	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
+	// first must be the upstreams.
 	Sections []settings.Section
-}
-
-func (a Admin) hasRequiredFields() bool {
-	return a.Check != nil && a.Members != nil && a.Collector != nil && a.Archive != nil && a.Checker != nil && a.Pinner != nil
 }
 
 // maxGarbageEntries limits the entries in one response of GET /flotilla/v1/gc.
@@ -161,9 +165,6 @@ func (s *server) startGarbageCollection(w http.ResponseWriter, r *http.Request) 
 	if !isSwitchOn(r, "deleted") {
 		return writeAccepted(w, s.Admin.Collect(r.Context()))
 	}
-	if s.Admin.Dropper == nil {
-		return oci.ErrUnsupported
-	}
 	result, err := s.Admin.DropUnneeded(r.Context())
 	if err != nil {
 		return err
@@ -183,9 +184,6 @@ func (s *server) setUntaggedRetention(w http.ResponseWriter, r *http.Request) er
 
 // setCopyCount handles PUT /flotilla/v1/settings/copies?value=3.
 func (s *server) setCopyCount(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Tuner == nil {
-		return oci.ErrUnsupported
-	}
 	n, err := strconv.Atoi(r.URL.Query().Get("value"))
 	if err != nil {
 		return oci.ErrUnsupported.Because("value must be a number, such as 3")

@@ -24,25 +24,25 @@ func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 		// holds password hashes.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
 		if isSwitchOn(r, "unconfirmed") {
-			return s.archive.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+			return s.Admin.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 		}
-		return s.archive.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+		return s.Admin.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 	}
-	return s.archive.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
+	return s.Admin.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
 }
 
 // confirmBackup handles POST /flotilla/v1/backup/confirm?blobs=. Behind a load balancer, another node may have
 // sent the backup.
 func (s *server) confirmBackup(w http.ResponseWriter, r *http.Request) error {
-	s.archive.RecordBackup(isSwitchOn(r, "blobs"))
+	s.Admin.RecordBackup(isSwitchOn(r, "blobs"))
 	return writeJSON(w, http.StatusOK, struct{}{})
 }
 
 // restoreBackup handles POST /flotilla/v1/restore?best-effort=.
 func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
-	restore := s.archive.Restore
+	restore := s.Admin.Restore
 	if isSwitchOn(r, "best-effort") {
-		restore = s.archive.RestoreBestEffort
+		restore = s.Admin.RestoreBestEffort
 	}
 	summary, err := restore(r.Context(), r.Body)
 	if err != nil {
@@ -64,7 +64,7 @@ const maxRestoreStepTime = 6 * time.Hour
 func (s *server) requireRestorableRepository(h handler) handler {
 	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
 		if repo := mux.Vars(r)["name"]; s.isMirrored(repo) {
-			if err := s.mirror.Pushes(repo); err != nil {
+			if err := s.Mirror.Pushes(repo); err != nil {
 				return oci.ErrDenied.Because("%s is mirrored, so its content comes from its upstream: pull the images from there, or run flotilla upstream offline before a restore or an import", repo).Wrap(err)
 			}
 		}
@@ -94,7 +94,7 @@ func (s *server) listExistingTags(w http.ResponseWriter, r *http.Request) error 
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// restoreTagStack handles PUT /flotilla/v1/restore/tags?repo=. It sets no tag. A mesh below level 9 keeps no stacks.
+// restoreTagStack handles PUT /flotilla/v1/restore/tags?repo=. It sets no tag.
 func (s *server) restoreTagStack(w http.ResponseWriter, r *http.Request) error {
 	var restored admin.RestoredTagStack
 	if err := decodeJSONBody(r, &restored); err != nil {
@@ -107,11 +107,9 @@ func (s *server) restoreTagStack(w http.ResponseWriter, r *http.Request) error {
 	if err != nil || len(stack) == 0 {
 		return oci.ErrUnsupported.Because("stack must be a record of a backup, in base64")
 	}
-	if s.meshLevel() >= metadata.LevelRecall {
-		target := metadata.TagTarget{Repo: mux.Vars(r)["name"], Tag: restored.Tag, Stack: string(stack)}
-		if err := s.Catalog.SetTags(contextWithActor(r), []metadata.TagTarget{target}); err != nil {
-			return err
-		}
+	target := metadata.TagTarget{Repo: mux.Vars(r)["name"], Tag: restored.Tag, Stack: string(stack)}
+	if err := s.Catalog.SetTags(contextWithActor(r), []metadata.TagTarget{target}); err != nil {
+		return err
 	}
 	w.WriteHeader(http.StatusNoContent)
 	return nil
@@ -132,7 +130,7 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	ctx := r.Context()
 	repo := mux.Vars(r)["name"]
-	content, size, err := s.blobs.OpenUncached(ctx, d)
+	content, size, err := s.Blobs.OpenUncached(ctx, d)
 	if err != nil {
 		return err
 	}

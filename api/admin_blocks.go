@@ -30,7 +30,7 @@ type Blocks interface {
 
 // refuseIfBlocked returns the error for a request of the manifest d, which may be "".
 func (s *server) refuseIfBlocked(w http.ResponseWriter, r *http.Request, repo string, d digest.Digest) error {
-	if s.Admin.Blocks == nil || d == "" {
+	if d == "" {
 		return nil
 	}
 	err := s.Admin.Blocks.CheckPull(repo, d)
@@ -53,9 +53,6 @@ func isCheckBeforePush(r *http.Request) bool {
 
 // checkUnblocked refuses a publication that tags a blocked image.
 func (s *server) checkUnblocked(ctx context.Context, p publication) error {
-	if s.Admin.Blocks == nil {
-		return nil
-	}
 	loadPending := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		for _, image := range p.images {
 			if image.digest == d && image.body != nil {
@@ -77,18 +74,7 @@ func (s *server) checkUnblocked(ctx context.Context, p publication) error {
 
 // checkImageUnblocked returns ErrDenied if a stored image is blocked in whole or in part.
 func (s *server) checkImageUnblocked(ctx context.Context, repo string, d digest.Digest) error {
-	if s.Admin.Blocks == nil {
-		return nil
-	}
 	return s.Admin.Blocks.CheckImage(ctx, repo, d, nil)
-}
-
-// requireBlocks refuses requests about blocks if Admin.Blocks is not set.
-func (s *server) requireBlocks(h handler) handler {
-	if s.Admin.Blocks != nil {
-		return h
-	}
-	return func(http.ResponseWriter, *http.Request) error { return oci.ErrUnsupported }
 }
 
 // listBlocks handles GET /flotilla/v1/blocks.
@@ -129,10 +115,7 @@ func auditBlock(r *http.Request, b admin.NewBlock) {
 
 // addAndDescribeBlock adds the block, and says what the recall of its image moves.
 func (s *server) addAndDescribeBlock(r *http.Request, b admin.NewBlock) (admin.BlockChange, error) {
-	describeRecall := func(*admin.BlockChange) {}
-	if s.Admin.Releases != nil {
-		describeRecall = s.Admin.Releases.PrepareRecall(r.Context())
-	}
+	describeRecall := s.Admin.Releases.PrepareRecall(r.Context())
 	done, err := s.Admin.Blocks.AddBlock(r.Context(), requestStateFrom(r).accountName, b)
 	if err != nil {
 		return done, err

@@ -23,26 +23,28 @@ type BrokenImages interface {
 	// RollBack moves a tag from a broken image to a complete one. It returns ErrConflict if the tag
 	// or either image is not as r says.
 	RollBack(ctx context.Context, r admin.Rollback) error
+	// ExpandRollback returns the moves that RollBack would make for r: those of all tags that return together.
+	// The undeletions bring back the expired images among their targets.
+	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error)
+	// OnDeleted keeps track of the images that a client's DELETE breaks.
+	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
 }
 
 // reportDeleted records that a client has deleted the blob or manifest d. The deletion is
 // committed, so an error is only logged.
 func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
-	if err := s.broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
+	if err := s.Admin.Broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
 		s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
 	}
 }
 
 // listBrokenImages handles GET /flotilla/v1/broken?repo=PATTERN&after=.
 func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Broken == nil {
-		return oci.ErrUnsupported
-	}
 	matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
 		return err
 	}
-	list, err := s.broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
+	list, err := s.Admin.Broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
 	if err != nil {
 		return err
 	}
@@ -51,9 +53,6 @@ func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error 
 
 // rollBackTag handles POST /flotilla/v1/broken/rollback. It moves one tag, and those that return together with it.
 func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Broken == nil {
-		return oci.ErrUnsupported
-	}
 	var move admin.Rollback
 	if err := decodeJSONBody(r, &move); err != nil {
 		return err
@@ -112,7 +111,9 @@ func describeRollback(s *server, r *http.Request, request admin.Rollback) (p pub
 		state.auditAttrs = append(state.auditAttrs, slog.Any("tags", audited))
 	}
 	// RollBack refuses an immutable tag by itself, since a rollback always moves its tags.
-	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error { return s.broken.RollBack(ctx, request) }
+	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error {
+		return s.Admin.Broken.RollBack(ctx, request)
+	}
 	return p, nil
 }
 
@@ -120,7 +121,7 @@ func describeRollback(s *server, r *http.Request, request admin.Rollback) (p pub
 // repository's first image, because the next may share platforms with it.
 func undeleteForRollback(s *server, r *http.Request, request admin.Rollback) ([]admin.Rollback, error) {
 	for range metadata.MaxTagsAtOnce + 1 {
-		moves, undeletions, err := s.rollbacks.ExpandRollback(r.Context(), request)
+		moves, undeletions, err := s.Admin.Broken.ExpandRollback(r.Context(), request)
 		if err != nil || len(undeletions) == 0 {
 			return moves, err
 		}

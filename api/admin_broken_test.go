@@ -8,7 +8,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -81,7 +80,5 @@ func TestARecallChecksEveryTagThatReturns(t *testing.T) {
 		"a malformed source": {request: strings.Replace(request, "NEW", "x", 1), status: 400, omits: noCommit},
 		"a malformed target": {request: strings.Replace(request, "OLD", "x", 1), status: 400, omits: noCommit},
 		"a malformed tag":    {request: strings.Replace(request, "prod", "-", 1), status: 400, omits: noCommit},
-		"no service":         {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Broken = nil }, request: request, status: 400},
-		"no blocks":          {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Blocks = nil }, request: request, status: 200},
 	})
 }

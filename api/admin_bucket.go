@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// bucketService is the mesh's bucket. Package node/internal/bucket describes the methods.
-type bucketService interface {
+// Bucket is the mesh's bucket. Package node/internal/bucket describes the methods.
+type Bucket interface {
 	Status(ctx context.Context) (admin.BucketStatus, error)
 	Poll(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error)
 	Summarize(ctx context.Context) *admin.BucketStatus
@@ -23,15 +23,6 @@ type bucketService interface {
 
 // maxBucketRequestSize has room for the names of 200,000 snapshots.
 const maxBucketRequestSize = 4 << 20
-
-func (s *server) requireBucketSupport(h handler) handler {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		if s.Admin.Bucket == nil {
-			return oci.ErrUnsupported
-		}
-		return h(w, r)
-	}
-}
 
 // getBucket handles GET /flotilla/v1/bucket.
 func (s *server) getBucket(w http.ResponseWriter, r *http.Request) error {

@@ -28,17 +28,6 @@ type Bundles interface {
 // maxBundleRequestSize has room for the digests of the largest inventory.
 const maxBundleRequestSize = 32 << 20
 
-// requireAdminAndBundleSupport allows administrators, and auditors for reads. It returns ErrUnsupported if
-// this node does not support bundles.
-func (s *server) requireAdminAndBundleSupport(h handler) handler {
-	return s.requireAdminOrAuditor(func(w http.ResponseWriter, r *http.Request) error {
-		if s.Admin.Bundles == nil {
-			return oci.ErrUnsupported
-		}
-		return h(w, r)
-	})
-}
-
 // exportBundle handles POST /flotilla/v1/bundles/export. A failure after the first byte aborts the
 // connection, and readers refuse the truncated archive.
 func (s *server) exportBundle(w http.ResponseWriter, r *http.Request) error {
@@ -104,7 +93,7 @@ func (s *server) recordSiteInventory(r *http.Request) (any, error) {
 		return nil, err
 	}
 	site := r.URL.Query().Get("site")
-	return s.fleet.RecordInventory(r.Context(), auditSiteChange(r, "inventory of site "+site, nil), site, inventory)
+	return s.Fleet.RecordInventory(r.Context(), auditSiteChange(r, "inventory of site "+site, nil), site, inventory)
 }
 
 // ensureSigningKey handles POST /flotilla/v1/bundles/key?replace=.

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -23,15 +22,14 @@ type Deleter interface {
 	// Delete returns a preview, or carries out the plan of one. It returns ErrOutdated if that plan
 	// would no longer delete the same.
 	Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
+	// DeleteAsAdmin is Delete with an administrator's rights over what a site list needs.
+	DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
+	// CheckUnlisted returns ErrDenied if a site list keeps the sender from deleting a tag, manifest or blob.
+	CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error
 }
 
-// deleteMany handles POST /flotilla/v1/deletions. Until all members support the route, it responds with 404
-// like a node of an earlier version, so that a client behind a load balancer gets the same answer from every
-// node.
+// deleteMany handles POST /flotilla/v1/deletions.
 func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Deleter == nil || s.meshLevel() < admin.LevelZones {
-		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run %s", oci.DescribeLevel(admin.LevelZones))
-	}
 	var request admin.DeletionRequest
 	if err := decodeJSONBodyUpTo(r, maxDeletionRequestSize, &request); err != nil {
 		return err
@@ -67,7 +65,7 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 			(result.Digest == "" || !s.acceptsTagOn(r.Context(), result.Repository, result.Digest))
 	}
 	s.markSyncsBehind(r.Context(), changedRepos...)
-	if keep, err := s.Catalog.KeepDeleted(); err == nil && s.meshLevel() >= metadata.LevelLifecycle {
+	if keep, err := s.Catalog.KeepDeleted(); err == nil {
 		deletion.UndoFor = settings.FormatDuration(keep)
 	}
 	if request.Plan != "" && !deletion.Everywhere {

@@ -12,17 +12,25 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // countingDeleter counts the requests that have passed the checks of package api.
-type countingDeleter struct{ requests atomic.Int32 }
+type countingDeleter struct {
+	apitest.Deleter
+	requests atomic.Int32
+}
 
 func (d *countingDeleter) Delete(context.Context, admin.DeletionRequest) (admin.Deletion, error) {
 	d.requests.Add(1)
 	return admin.Deletion{}, nil
+}
+
+func (d *countingDeleter) DeleteAsAdmin(ctx context.Context, r admin.DeletionRequest) (admin.Deletion, error) {
+	return d.Delete(ctx, r)
 }
 
 func TestDeletionFollowsThePolicy(t *testing.T) {
@@ -119,17 +127,14 @@ func TestADeletionReportsWhatItTakes(t *testing.T) {
 		"no target":               {request: "POST /flotilla/v1/deletions {}", status: 400},
 		"a malformed plan":        {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
 		"a malformed name":        {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
-		"no service":              {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
-		"older members":           {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
-		"no undo yet":             {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
-		"the first undo":          {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+		"the time to undo":        {request: previewDeletion, status: 200, shows: []string{"undoFor"}},
 		"an unknown time to undo": {arrange: func(m *fakeMesh) { m.isKeepDeletedUnreadable.Store(true) }, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
 	})
 }
 
 // losingFleet has the site shop-1, which loses something by each deletion.
 type losingFleet struct {
-	api.FullFleet
+	apitest.Fleet
 	sites int
 	err   error
 }

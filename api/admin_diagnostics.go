@@ -14,9 +14,6 @@ import (
 
 // sendDiagnostics handles POST /flotilla/v1/diagnostics?cpu=5s.
 func (s *server) sendDiagnostics(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.WriteDiagnostics == nil {
-		return oci.ErrUnsupported
-	}
 	cpuProfile, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("cpu"), "0"))
 	if err != nil || cpuProfile < 0 || cpuProfile > admin.MaxCPUProfile {
 		return oci.ErrUnsupported.Because("cpu must be a duration from 0 to %s", admin.MaxCPUProfile)

@@ -13,19 +13,17 @@ import (
 )
 
 // defaultSections is the number of sections that GET returns unless the request asks for all: the
-// access policy and the upstreams. Released clients reject a document with any other field.
+// access policy and the upstreams. A client that does not ask may reject any other field.
 const defaultSections = 2
 
 func (s *server) document() settings.Document { return Document(s.Catalog, s.Auth, s.Admin.Sections) }
-
-func (s *server) meshLevel() uint32 { return MeshLevel(s.Catalog) }
 
 // getPolicy handles GET /flotilla/v1/policy. The response is the configuration document in YAML,
 // below a comment with its revision. With ?all= it has every section.
 func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 	document := s.document()
 	if !isSwitchOn(r, "all") {
-		document.Sections = document.Sections[:min(defaultSections, 1+len(s.Admin.Sections))]
+		document.Sections = document.Sections[:defaultSections]
 	}
 	text, etag, err := document.Export()
 	if err != nil {

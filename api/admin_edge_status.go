@@ -13,21 +13,16 @@ import (
 type EdgeSite interface {
 	// EdgeStatus returns ErrNotFound if the mesh follows no centre.
 	EdgeStatus(ctx context.Context) (admin.EdgeStatus, error)
-}
-
-// siteInspector is an EdgeSite that also serves the home page and flotilla doctor.
-type siteInspector interface {
 	// SummarizeEdge is EdgeStatus without its slow checks.
 	SummarizeEdge(ctx context.Context) (admin.EdgeStatus, error)
 	// CheckCentreAccess returns nil if repo does not come from a centre, or that cannot be asked.
 	CheckCentreAccess(ctx context.Context, repo string) *admin.CentreAccess
+	// CheckStocked returns nil if this mesh is a site that holds its images.
+	CheckStocked() (isSite bool, err error)
 }
 
 // getEdgeStatus handles GET /flotilla/v1/edge/status?repo=.
 func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Site == nil {
-		return oci.ErrUnsupported
-	}
 	repo := r.URL.Query().Get("repo")
 	if err := oci.CheckName(repo); repo != "" && err != nil {
 		return err
@@ -36,8 +31,8 @@ func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if repo != "" && s.site != nil {
-		status.Access = s.site.CheckCentreAccess(r.Context(), repo)
+	if repo != "" {
+		status.Access = s.Admin.Site.CheckCentreAccess(r.Context(), repo)
 	}
 	return writeJSON(w, http.StatusOK, status)
 }
@@ -46,15 +41,12 @@ func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {
 // status is only for those who may GET /flotilla/v1/edge/status.
 func (s *server) addSiteState(ctx context.Context, view *web.Home) {
 	const example = "alpine" // the repository in the page's commands
-	view.RefusesExample = s.isMirrored(example) && s.mirror.Pushes(example) != nil
-	if s.stock == nil || s.site == nil {
-		return
-	}
-	view.IsSite, _ = s.stock.CheckStocked()
+	view.RefusesExample = s.isMirrored(example) && s.Mirror.Pushes(example) != nil
+	view.IsSite, _ = s.Admin.Site.CheckStocked()
 	if !view.IsSite || !view.Admin {
 		return
 	}
-	status, err := s.site.SummarizeEdge(ctx)
+	status, err := s.Admin.Site.SummarizeEdge(ctx)
 	if err != nil {
 		s.Log.Debug("cannot read the state of the site", "error", err)
 		return

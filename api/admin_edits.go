@@ -25,25 +25,16 @@ type WebhookEditor interface {
 
 // editUpstream handles PATCH /flotilla/v1/upstreams?host=, whose body is an admin.UpstreamEdit.
 func (s *server) editUpstream(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.MirrorEditor == nil {
-		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
-	}
 	return serveEdit(w, r, "host", s.Admin.MirrorEditor.EditUpstream)
 }
 
 // editSync handles PATCH /flotilla/v1/syncs?repo=, whose body is an admin.SyncEdit.
 func (s *server) editSync(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.MirrorEditor == nil {
-		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
-	}
 	return serveEdit(w, r, "repo", s.Admin.MirrorEditor.EditSync)
 }
 
 // editWebhook handles PATCH /flotilla/v1/webhooks?name=, whose body is an admin.WebhookEdit.
 func (s *server) editWebhook(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.WebhookEditor == nil {
-		return oci.ErrUnsupported
-	}
 	return serveEdit(w, r, "name", s.Admin.WebhookEditor.Edit)
 }
 
@@ -70,9 +61,6 @@ func serveEdit[E admin.UpstreamEdit | admin.SyncEdit | admin.WebhookEdit](w http
 
 // replayWebhook handles POST /flotilla/v1/webhooks/replay?name=, whose body is an admin.WebhookReplay.
 func (s *server) replayWebhook(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.WebhookEditor == nil {
-		return oci.ErrUnsupported
-	}
 	var replay admin.WebhookReplay
 	if err := decodeJSONBody(r, &replay); err != nil {
 		return err

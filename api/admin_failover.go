@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// failoverService lets a surviving zone take over from one that is lost.
-type failoverService interface {
+// Failover lets a surviving zone take over from one that is lost.
+type Failover interface {
 	Describe(ctx context.Context, zone string, without []string) (admin.Failover, error)
 	Start(ctx context.Context, request admin.FailoverRequest) (admin.Failover, error)
 }
@@ -20,12 +20,7 @@ var errFailoverNeedsSecret = oci.ErrDenied.Because("a failover needs the mesh's 
 
 // requireFailoverOperator allows only holders of the mesh's secret, also in a mesh without accounts.
 func (s *server) requireFailoverOperator(h handler) handler {
-	checked := s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
-		if s.Admin.Failover == nil {
-			return oci.ErrUnsupported
-		}
-		return h(w, r)
-	})
+	checked := s.requireAdmin(h)
 
 	return func(w http.ResponseWriter, r *http.Request) error {
 		if _, hasToken := extractOperatorToken(r); !hasToken {

@@ -53,9 +53,6 @@ func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 // isFromScanRobot reports whether r is a pull by the robot for scanning. It grants nothing, so in a public mirrored
 // repository, where passwords are not checked, the name is enough.
 func (s *server) isFromScanRobot(r *http.Request) bool {
-	if s.Admin.Findings == nil {
-		return false
-	}
 	robot := s.Admin.Findings.Scanning().Robot
 	if robot == "" {
 		return false
@@ -72,9 +69,6 @@ func (s *server) isFromScanRobot(r *http.Request) bool {
 
 // listScanTargets handles GET /flotilla/v1/scan-targets. It tells what is in use, so it is for the robot and for auditors.
 func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Findings == nil {
-		return oci.ErrUnsupported
-	}
 	if err := s.Auth.Prove(r.Context(), true); err != nil {
 		return err
 	}
@@ -88,7 +82,7 @@ func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
 	}
 	repo := targets.Scanning.Repository
 	targets.Open = s.Auth.Open()
-	targets.Refusal = predictResultRefusal(r.Context(), repo, s.Auth.Immutable(repo, scanresult.Tag), s.quotas, s.Admin.DescribeNeeds)
+	targets.Refusal = predictResultRefusal(r.Context(), repo, s.Auth.Immutable(repo, scanresult.Tag), s.Admin.Quotas, s.Admin.DescribeNeeds)
 	for _, action := range []auth.Action{auth.Pull, auth.List, auth.Push, auth.Delete} {
 		if errors.Is(s.Auth.Allow(requestStateFrom(r).principal, repo, action), oci.ErrDenied) {
 			targets.Refusal = "the account may not " + action.String() + " (flotilla access check names the rule)"
@@ -98,15 +92,12 @@ func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, targets)
 }
 
-// predictResultRefusal returns the rule that would refuse any scan result in repo, or "". describeNeeds may be nil.
+// predictResultRefusal returns the rule that would refuse any scan result in repo, or "".
 func predictResultRefusal(
 	ctx context.Context, repo string, isImmutable bool, quotas Quotas, describeNeeds func(repo, tag string) ([]string, error),
 ) string {
 	smallest := oci.Manifest{Digest: digest.FromString("a future scan result"), Size: 512}
-	var needs []string
-	if describeNeeds != nil {
-		needs, _ = describeNeeds(repo, scanresult.Tag) // the push reports unreadable rules
-	}
+	needs, _ := describeNeeds(repo, scanresult.Tag) // the push reports unreadable rules
 	switch {
 	case isImmutable:
 		return "tag " + scanresult.Tag + " is immutable"
@@ -120,9 +111,6 @@ func predictResultRefusal(
 
 // searchVulnerabilities handles GET /flotilla/v1/vulnerabilities.
 func (s *server) searchVulnerabilities(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Findings == nil {
-		return oci.ErrUnsupported
-	}
 	if err := s.Auth.Prove(r.Context(), false); err != nil {
 		return err
 	}

@@ -237,7 +237,7 @@ func (s *server) parseRepositoryPattern(r *http.Request) (func(repo string) bool
 		return nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
 	}
 	var resolved oci.Pattern
-	if name, isMirrored := s.mirror.Resolve("", text); isMirrored && !strings.HasPrefix(name, "*") { // HOST/** of the upstream * is not **
+	if name, isMirrored := s.Mirror.Resolve("", text); isMirrored && !strings.HasPrefix(name, "*") { // HOST/** of the upstream * is not **
 		resolved, _ = oci.ParsePattern(name) // an invalid one matches nothing
 	}
 	return func(repo string) bool {
@@ -296,7 +296,7 @@ func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.D
 			return publication{}, s.explainIfDeleted(err, repo, ref.Digest)
 		}
 		d = stored.Digest
-		m, body, err := metadata.NewLoader(s.Catalog, repo, newBodyReader(s.Catalog, s.blobs, repo))(r.Context(), d)
+		m, body, err := metadata.NewLoader(s.Catalog, repo, newBodyReader(s.Catalog, s.Blobs, repo))(r.Context(), d)
 		if len(tags) == 1 && err == nil { // a tag that is put back is no new push
 			err = s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
 				state.tagsSet, err = view.DeletedTagTime(repo, tags[0], d)

@@ -19,13 +19,13 @@ import (
 var secret = head{"Authorization": "Bearer 1.good"}
 
 func withSecret(cfg *api.Config, _ *metadata.Cluster) {
-	o := recordingAdmin{did: new([]string)}
-	cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(token string) error {
+	recordingAdmin{did: new([]string)}.attachTo(&cfg.Admin)
+	cfg.Admin.Check = func(token string) error {
 		if token != "1.good" {
 			return oci.ErrUnauthorized
 		}
 		return nil
-	}}
+	}
 }
 
 // TestImages: the list has sizes, platforms, times and accounts, in pages, and each

@@ -135,7 +135,7 @@ func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, 
 	if link, err := i.s.Catalog.BlobHere(repo, d); err == nil {
 		declared = link.Size
 	}
-	return declared, localMetadataHasBlob(ctx, i.s.Catalog, i.s.mirror, repo, d)
+	return declared, localMetadataHasBlob(ctx, i.s.Catalog, i.s.Mirror, repo, d)
 }
 
 // Open uses Blobs even for a mirrored blob, because only Mirror.Open starts a download from an upstream.
@@ -143,14 +143,12 @@ func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, 
 func (i imageStore) Open(ctx context.Context, repo string, d digest.Digest, localOnly bool) (content io.ReadCloser, err error) {
 	_, unlinked := i.s.Catalog.BlobHere(repo, d)
 	switch {
-	case localOnly && i.s.OpenLocal == nil:
-		err = oci.ErrBlobUnknown
 	case localOnly:
 		content, _, err = i.s.OpenLocal(ctx, d)
 	case unlinked != nil && i.s.isMirrored(repo):
-		content, _, err = i.s.blobs.OpenUncached(ctx, d)
+		content, _, err = i.s.Blobs.OpenUncached(ctx, d)
 	default:
-		content, _, err = i.s.blobs.Open(ctx, d)
+		content, _, err = i.s.Blobs.Open(ctx, d)
 	}
 	return content, err
 }

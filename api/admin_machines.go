@@ -58,9 +58,6 @@ func (s *server) checkMayReport(p auth.Principal) error {
 
 // recordMachineReport handles POST /flotilla/v1/machines.
 func (s *server) recordMachineReport(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Machines == nil {
-		return oci.ErrUnsupported
-	}
 	var report admin.MachineReport
 	if err := decodeJSONBodyUpTo(r, maxMachineReportSize, &report); err != nil {
 		return err
@@ -83,9 +80,6 @@ func (s *server) recordMachineReport(w http.ResponseWriter, r *http.Request) err
 // listMachines handles GET /flotilla/v1/machines. Clients other than administrators and auditors get the whole
 // summary, but only their own machines, and the images that they may pull or have reported.
 func (s *server) listMachines(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Machines == nil {
-		return oci.ErrUnsupported
-	}
 	if err := s.Auth.Prove(r.Context(), false); err != nil {
 		return err
 	}

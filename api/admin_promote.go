@@ -39,9 +39,6 @@ func (s *server) publishPromotion(w http.ResponseWriter, r *http.Request, req ad
 	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
 	var plan *promotionPlan
 	err := s.publish(r, []string{req.Repository}, func() (p publication, err error) {
-		if err := s.Catalog.CheckPromotionLevel(); err != nil {
-			return p, err
-		}
 		if plan, err = s.planPromotion(r, req, ref); err != nil {
 			return p, err
 		}
@@ -123,7 +120,7 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	ctx := r.Context()
 	progress.BeginWait(ctx, "copying "+d.String()+" from the upstream", maxRestoreStepTime)
 	return s.copyMirroredBlob(r, plan.from, plan.to, d, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-		return s.mirror.Open(ctx, plan.from, d)
+		return s.Mirror.Open(ctx, plan.from, d)
 	})
 }
 

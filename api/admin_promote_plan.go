@@ -103,7 +103,7 @@ func (p *promotionPlan) loadManifest(ctx context.Context, repo string, d digest.
 	if _, err := s.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d}); err != nil { // catches up with one that the mirror has just stored
 		return oci.Manifest{}, nil, err
 	}
-	return metadata.NewLoader(s.Catalog, repo, s.limitManifestReads(p.request)(newBodyReader(s.Catalog, s.blobs, repo)))(ctx, d)
+	return metadata.NewLoader(s.Catalog, repo, s.limitManifestReads(p.request)(newBodyReader(s.Catalog, s.Blobs, repo)))(ctx, d)
 }
 
 // addImage adds the manifest root and its children.

@@ -203,16 +203,13 @@ func TestPromotionFollowsThePolicy(t *testing.T) {
 	})
 }
 
-func TestOlderMeshShowsSpaceButDoesNotPromote(t *testing.T) {
+func TestUntaggedImagesAreListedInPages(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		n := newNodeOfLevel(t, 6, nil)
+		n := newNode(t, nil)
 		n.pushImage(t, "dev", "one", "")
 		n.pushImage(t, "dev", "two", "")
-		newest := n.pushImage(t, "dev", "three", "")
-		if got := n.do(t, "POST", promotePath, nil, promotion("dev", newest.String(), "prod", "v1")).refused(t, 400, "UNSUPPORTED"); !strings.Contains(got.body, "feature level 7") {
-			t.Errorf("got %s", got.body)
-		}
+		n.pushImage(t, "dev", "three", "")
 		const list = "/flotilla/v1/space/untagged?repo=dev"
 		first := n.do(t, "GET", list+"&n=1", nil, nil).want(t, 200, nil).body
 		_, last, _ := strings.Cut(first, `"digest":"`)

@@ -25,23 +25,9 @@ type Quotas interface {
 	// CheckManifests returns nil if the manifests and their blobs fit into the quotas of repo.
 	// Attachments may exceed a quota slightly.
 	CheckManifests(ctx context.Context, repo string, manifests []oci.Manifest, areAttachments bool) error
-}
-
-// noQuotas is the Quotas of a registry that supports none.
-type noQuotas struct{}
-
-func (noQuotas) AllQuotas(context.Context) ([]admin.QuotaUsage, error)          { return nil, nil }
-func (noQuotas) QuotasOf(context.Context, []string) ([]admin.QuotaUsage, error) { return nil, nil }
-func (noQuotas) CheckUpload(context.Context, string) error                      { return nil }
-
-func (noQuotas) CheckManifests(context.Context, string, []oci.Manifest, bool) error { return nil }
-
-func (noQuotas) SetQuota(context.Context, string, admin.Quota) (admin.QuotaChange, error) {
-	return admin.QuotaChange{}, oci.ErrUnsupported
-}
-
-func (noQuotas) RemoveQuota(context.Context, string, []string) (admin.QuotaChange, error) {
-	return admin.QuotaChange{}, oci.ErrUnsupported
+	// Reserve keeps other requests from taking the room for the manifests while commit runs. If they may have
+	// taken it already, it calls check first.
+	Reserve(ctx context.Context, repo string, manifests []oci.Manifest, check, commit func() error) error
 }
 
 // listQuotas handles GET /flotilla/v1/quotas.
@@ -49,7 +35,7 @@ func (s *server) listQuotas(w http.ResponseWriter, r *http.Request) error {
 	if err := s.Catalog.Sync(r.Context()); err != nil {
 		return err
 	}
-	all, err := s.quotas.AllQuotas(r.Context())
+	all, err := s.Admin.Quotas.AllQuotas(r.Context())
 	if err != nil {
 		return err
 	}
@@ -63,7 +49,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	state := requestStateFrom(r)
-	result, err := s.quotas.SetQuota(r.Context(), state.accountName, q)
+	result, err := s.Admin.Quotas.SetQuota(r.Context(), state.accountName, q)
 	if err != nil {
 		return err
 	}
@@ -75,7 +61,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 func (s *server) removeQuota(w http.ResponseWriter, r *http.Request) error {
 	q := admin.Quota{Repositories: r.URL.Query()["repo"]}
 	state := requestStateFrom(r)
-	result, err := s.quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
+	result, err := s.Admin.Quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // probePath is the route of a probe. The form of the tag keeps it apart from a real repository of that name.
@@ -18,16 +17,14 @@ const probePath = "/v2/" + admin.ProbeRepository + "/manifests/" + admin.ProbeTa
 // listRegistries handles GET /flotilla/v1/registries. An anonymous client sees only the upstreams that need
 // no login.
 func (s *server) listRegistries(w http.ResponseWriter, r *http.Request) error {
-	all, err := s.mirror.Registries()
+	all, err := s.Mirror.Registries()
 	if err != nil {
 		return err
 	}
 	list := admin.RegistryList{Name: s.nameForRuntimes(), Upstreams: []admin.Registry{}}
 	principal := requestStateFrom(r).principal
 	list.NameIsCentre, list.Denied = s.isHostOfFollowedCentre(list.Name), !s.Auth.MayPullFromFolder(principal, "")
-	if s.meshLevel() >= metadata.LevelLifecycle { // an older member would pass a probe on to the upstream
-		list.ProbeReceipt = s.probeReceipt(r)
-	}
+	list.ProbeReceipt = s.probeReceipt(r)
 	for _, registry := range all {
 		if !principal.Anonymous() || !registry.NeedsLogin {
 			registry.Denied = list.Denied || !s.Auth.MayPullFromFolder(principal, s.folderOfUpstream(registry.Host))
@@ -43,13 +40,13 @@ func (s *server) isHostOfFollowedCentre(host string) bool {
 	if !s.isCentreName(host) {
 		return false
 	}
-	hasCentre, _ := s.mirror.HasCentre()
+	hasCentre, _ := s.Mirror.HasCentre()
 	return hasCentre
 }
 
 // folderOfUpstream returns the first component of an upstream's repositories, or "" for the wildcard upstream.
 func (s *server) folderOfUpstream(host string) string {
-	if prefix, isTakenOver := s.mirror.TakenOverName(host, ""); isTakenOver || host == "*" {
+	if prefix, isTakenOver := s.Mirror.TakenOverName(host, ""); isTakenOver || host == "*" {
 		folder, _, _ := strings.Cut(prefix, "/")
 		return folder
 	}

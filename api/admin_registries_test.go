@@ -31,9 +31,6 @@ func TestProbe(t *testing.T) {
 		if receipt == "" || digest.Digest(receipt).Validate() == nil || receipt == readReceipt(other) {
 			t.Errorf("the receipt %q is a digest, or not this mesh's own", receipt)
 		}
-		if receipt := readReceipt(newNodeOfLevel(t, metadata.LevelLifecycle-1, nil)); receipt != "" {
-			t.Errorf("with an older member, the receipt is %q", receipt)
-		}
 		d := n.pushImage(t, admin.ProbeRepository, "app", "v1") // the name is not reserved
 		n.do(t, "HEAD", path+"v1", nil, "").want(t, 200, head{"Docker-Content-Digest": d.String()})
 	})

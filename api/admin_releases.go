@@ -28,6 +28,10 @@ type Releases interface {
 	PreviewResume(ctx context.Context, sites admin.SiteSelector) (admin.ResumePreview, error)
 	// PrepareRecall must precede a block. Its result adds the rows of the recall to the response.
 	PrepareRecall(ctx context.Context) func(*admin.BlockChange)
+	// ReadOverview returns the current releases and the sites that need attention, for the home page.
+	ReadOverview(ctx context.Context, viewer ReleaseViewer) admin.FleetOverview
+	// ReadVersionTags returns, for each image that has one, the tag that names its version.
+	ReadVersionTags(images []ImageID) (map[ImageID]string, error)
 }
 
 // ReleaseViewer says what the sender of a request may learn about releases.
@@ -43,9 +47,6 @@ const maxReleasesPerResponse = 1000
 
 // newReleaseViewer returns the rights of an authenticated sender.
 func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (ReleaseViewer, error) {
-	if s.Admin.Releases == nil {
-		return ReleaseViewer{}, oci.ErrUnsupported
-	}
 	state := requestStateFrom(r)
 	hasAccount := state.isOperator || !state.principal.Anonymous()
 	viewer := ReleaseViewer{
@@ -62,7 +63,7 @@ func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (Relea
 
 // resolveReleasePattern returns the form in which pins have a repository pattern, such as docker.io/library/alpine.
 func (s *server) resolveReleasePattern(pattern string) string {
-	if name, isMirrored := s.mirror.Resolve("", pattern); pattern != "" && isMirrored && !strings.HasPrefix(name, "*") {
+	if name, isMirrored := s.Mirror.Resolve("", pattern); pattern != "" && isMirrored && !strings.HasPrefix(name, "*") {
 		return name
 	}
 	return pattern
@@ -178,9 +179,6 @@ func (s *server) planAndCheckRollback(w http.ResponseWriter, r *http.Request, re
 
 // rollBackRelease handles POST /flotilla/v1/releases/rollback.
 func (s *server) rollBackRelease(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Releases == nil {
-		return oci.ErrUnsupported
-	}
 	var request admin.RollbackRequest
 	if err := decodeJSONBody(r, &request); err != nil {
 		return err
@@ -221,8 +219,5 @@ func (s *server) commitRollback(w http.ResponseWriter, r *http.Request, request 
 
 // previewResume handles GET /flotilla/v1/site-resume?site=&label=.
 func (s *server) previewResume(r *http.Request) (any, error) {
-	if s.Admin.Releases == nil {
-		return nil, oci.ErrUnsupported
-	}
 	return s.Admin.Releases.PreviewResume(r.Context(), parseSiteSelector(r))
 }

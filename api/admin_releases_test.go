@@ -7,7 +7,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func (m *fakeMesh) PlanRollback(_ context.Context, viewer api.ReleaseViewer, r admin.RollbackRequest) (admin.RollbackPlan, error) {
@@ -25,8 +24,6 @@ func planReturnToOld(changes ...func(*fakeMesh)) func(*fakeMesh) {
 	}
 }
 
-func withoutReleases(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Releases = nil }
-
 func (m *fakeMesh) blockOld() { m.blocked = m.digests["OLD"] }
 
 func TestThePreviewOfARollbackPredictsItsRefusals(t *testing.T) {
@@ -41,7 +38,6 @@ func TestThePreviewOfARollbackPredictsItsRefusals(t *testing.T) {
 		"a change":           {request: preview + "?change=12", status: 200, shows: []string{"PlanRollback[{   12 }"}},
 		"a change and a tag": {request: preview + "?change=1&tag=prod", status: 400},
 		"a malformed change": {request: preview + "?change=x", status: 400},
-		"no service":         {configure: withoutReleases, request: preview, status: 400},
 		"no right in one repository": {
 			arrange: planned, rights: "pull, push, list", request: preview, status: 200,
 			shows: []string{"lists b: false", `["your account may not push to b"]`, "CheckTags[[a:prod@OLD] []]"},

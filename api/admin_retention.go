@@ -10,7 +10,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -27,16 +26,9 @@ type Retention interface {
 // ImageExplainer says why an image stays, or when it goes.
 type ImageExplainer interface {
 	ExplainImage(ctx context.Context, repo string, d digest.Digest) (admin.ImageRetention, error)
-}
-
-// requireRetention refuses a request if Admin.Retention is not set.
-func (s *server) requireRetention(h handler) handler {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		if s.Admin.Retention == nil {
-			return oci.ErrUnsupported
-		}
-		return h(w, r)
-	}
+	MeasureEarlierReleases(ctx context.Context, repo string, space metadata.Space) (admin.EarlierReleases, error)
+	// ExplainUntagged sets the field Retention of the images.
+	ExplainUntagged(ctx context.Context, repo string, images []admin.UntaggedImage) error
 }
 
 // getRetentionStatus handles GET /flotilla/v1/retention.
@@ -66,9 +58,6 @@ func (s *server) confirmRetention(w http.ResponseWriter, r *http.Request) error 
 // explainTagRetention returns, by tag name, why the retention rules keep or remove each tag. It only logs an
 // error, so that the tag list can still be served without the reasons.
 func (s *server) explainTagRetention(r *http.Request, repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
-	if s.Admin.Retention == nil {
-		return nil
-	}
 	reasons, err := s.Admin.Retention.ExplainTags(repo, tags)
 	if err != nil {
 		s.Log.Warn("could not apply the retention rules to a list of tags", "repository", repo, "error", err)
@@ -82,7 +71,7 @@ func (s *server) explainTagRetention(r *http.Request, repo string, tags ...metad
 // explainImageRetention returns why an image stays, or nil if that is not known. The reasons name other tags, so
 // the sender needs the right to list them.
 func (s *server) explainImageRetention(r *http.Request, repo string, d digest.Digest) *admin.ImageRetention {
-	if s.Admin.Explainer == nil || !s.isAllowedOrOperator(r, repo, auth.List) {
+	if !s.isAllowedOrOperator(r, repo, auth.List) {
 		return nil
 	}
 	e, err := s.Admin.Explainer.ExplainImage(r.Context(), repo, d)

@@ -5,7 +5,6 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Secrets follows a change of the mesh's secret, and the replacement of what a thief has.
@@ -13,14 +12,6 @@ type Secrets interface {
 	Status(ctx context.Context) (admin.SecretStatus, error)
 	DeclareTheft(ctx context.Context, actor string) (admin.SecretChange, error)
 	Accept(ctx context.Context, actor string, ids []string) (admin.SecretChange, error)
-}
-
-// requireSecrets refuses requests about secrets if Admin.Secrets is not set.
-func (s *server) requireSecrets(h handler) handler {
-	if s.Admin.Secrets != nil {
-		return h
-	}
-	return func(http.ResponseWriter, *http.Request) error { return oci.ErrUnsupported }
 }
 
 // getSecretStatus handles GET /flotilla/v1/secrets.

@@ -30,7 +30,7 @@ var errUnverified = errors.New("verify the image")
 
 // checkRequirements refuses a publication that tags an image which is blocked, or lacks a required signature.
 func (s *server) checkRequirements(ctx context.Context, p publication) error {
-	if err := s.checkUnblocked(ctx, p); err != nil || s.Admin.Verifier == nil {
+	if err := s.checkUnblocked(ctx, p); err != nil {
 		return err
 	}
 	if err := s.Admin.Verifier.CheckTags(ctx, p.tags, p.added, p.loadAdded); err != nil {
@@ -40,9 +40,6 @@ func (s *server) checkRequirements(ctx context.Context, p publication) error {
 }
 
 func (s *server) addVerification(ctx context.Context, details *admin.ImageDetails) {
-	if s.Admin.Verifier == nil {
-		return
-	}
 	var warning string
 	details.Verified, warning = s.Admin.Verifier.VerifyImage(ctx, details.Repository, details.Digest)
 	if warning != "" {
@@ -52,9 +49,6 @@ func (s *server) addVerification(ctx context.Context, details *admin.ImageDetail
 
 // verifyAllTags handles GET /flotilla/v1/verify.
 func (s *server) verifyAllTags(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Verifier == nil {
-		return oci.ErrUnsupported
-	}
 	report, err := s.Admin.Verifier.VerifyAllTags(r.Context())
 	if err != nil {
 		return err

@@ -7,7 +7,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // allowForecast allows auditors, and the accounts that may push every image of the request.
@@ -35,7 +34,7 @@ func (s *server) findRepositoryOf(image string) string {
 		repo = image[:end]
 	}
 
-	if resolved, isMirrored := s.mirror.Resolve("", repo); isMirrored {
+	if resolved, isMirrored := s.Mirror.Resolve("", repo); isMirrored {
 		return resolved
 	}
 	return repo
@@ -43,10 +42,6 @@ func (s *server) findRepositoryOf(image string) string {
 
 // forecastCost handles GET /flotilla/v1/site-forecast?image=&site=&label=&platform=.
 func (s *server) forecastCost(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Forecast == nil {
-		return oci.ErrUnsupported
-	}
-
 	sites := parseSiteSelector(r)
 	if err := s.checkSitePattern(r, sites.Site); err != nil {
 		return err

@@ -15,15 +15,15 @@ func (s *server) previewSiteLosses(r *http.Request) (any, error) {
 		return nil, err
 	}
 	auditSiteChange(r, "preview of what sites lose", nil)
-	return s.fleet.PreviewLosses(r.Context(), proposal, nil)
+	return s.Fleet.PreviewLosses(r.Context(), proposal, nil)
 }
 
 // addSiteLosses adds to the preview of a deletion what it takes from sites.
 func (s *server) addSiteLosses(r *http.Request, preview *admin.Deletion) {
-	if s.Fleet == nil || s.fleet.CountSites() == 0 {
+	if s.Fleet.CountSites() == 0 {
 		return
 	}
-	losses, err := s.fleet.PreviewLosses(r.Context(), admin.SiteProposal{}, preview.Results)
+	losses, err := s.Fleet.PreviewLosses(r.Context(), admin.SiteProposal{}, preview.Results)
 	if err != nil { // that must not keep a person from deleting
 		preview.InUse = append(preview.InUse, "it is not known whether sites lose tags")
 	}

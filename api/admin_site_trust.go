@@ -8,7 +8,7 @@ import (
 
 // getSiteTrust handles GET /flotilla/v1/site-trust?site=&label=.
 func (s *server) getSiteTrust(r *http.Request) (any, error) {
-	return s.fleet.DescribeTrust(r.Context(), parseSiteSelector(r))
+	return s.Fleet.DescribeTrust(r.Context(), parseSiteSelector(r))
 }
 
 // editSiteTrust handles PATCH /flotilla/v1/site-trust.
@@ -17,5 +17,5 @@ func (s *server) editSiteTrust(r *http.Request) (any, error) {
 	if err := decodeJSONBody(r, &edit); err != nil {
 		return nil, err
 	}
-	return s.fleet.EditTrust(r.Context(), auditSiteChange(r, "trust of sites", nil), edit)
+	return s.Fleet.EditTrust(r.Context(), auditSiteChange(r, "trust of sites", nil), edit)
 }

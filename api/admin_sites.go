@@ -37,6 +37,14 @@ type Fleet interface {
 	AddPin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
 	ListPins(ctx context.Context) (admin.SitePinList, error)
 	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+
+	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
+	PreviewLosses(
+		ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult,
+	) (admin.SiteLosses, error)
+	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)
+	EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error)
+	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error)
 }
 
 // errNoAccountsForSites keeps anybody from believing that a site's rights are limited while every
@@ -45,13 +53,13 @@ var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so
 
 // requireFleetAdmin protects the admin routes about sites, and sends the result of h as JSON.
 func (s *server) requireFleetAdmin(status int, h func(*http.Request) (any, error)) handler {
-	return s.requireAdminOrAuditor(s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
+	return s.requireAdminOrAuditor(func(w http.ResponseWriter, r *http.Request) error {
 		result, err := h(r)
 		if err != nil {
 			return err
 		}
 		return writeJSON(w, status, result)
-	}))
+	})
 }
 
 // parseSiteSelector reads the query parameters site and label. For GET and HEAD, site defaults to "*". For
@@ -85,7 +93,7 @@ func (s *server) addSite(r *http.Request) (any, error) {
 	if s.Auth.Open() {
 		return nil, errNoAccountsForSites
 	}
-	return s.fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
+	return s.Fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
 }
 
 // editSites handles PATCH /flotilla/v1/sites?site=&label=.
@@ -95,25 +103,25 @@ func (s *server) editSites(r *http.Request) (any, error) {
 		return nil, err
 	}
 	sites := parseSiteSelector(r)
-	return s.fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
+	return s.Fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
 }
 
 // pauseSites handles POST /flotilla/v1/site-pause?site=&label=&hold-new-tags=.
 func (s *server) pauseSites(r *http.Request) (any, error) {
 	sites := parseSiteSelector(r)
-	return s.fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites, isSwitchOn(r, "hold-new-tags"))
+	return s.Fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites, isSwitchOn(r, "hold-new-tags"))
 }
 
 // resumeSites handles POST /flotilla/v1/site-resume?site=&label=.
 func (s *server) resumeSites(r *http.Request) (any, error) {
 	sites := parseSiteSelector(r)
-	return s.fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
+	return s.Fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
 }
 
 // removeSite handles DELETE /flotilla/v1/sites/NAME.
 func (s *server) removeSite(r *http.Request) (any, error) {
 	name := mux.Vars(r)["site"]
-	return s.fleet.RemoveSite(r.Context(), auditSiteChange(r, "site "+name, nil), name)
+	return s.Fleet.RemoveSite(r.Context(), auditSiteChange(r, "site "+name, nil), name)
 }
 
 // listSites handles GET /flotilla/v1/sites?site=&label=&state=&after=&n=.
@@ -123,12 +131,12 @@ func (s *server) listSites(r *http.Request) (any, error) {
 	if err != nil || limit < 0 {
 		return nil, oci.ErrUnsupported.Because("n must be a number, 0 or more")
 	}
-	return s.fleet.ListSites(r.Context(), admin.SiteQuery{SiteSelector: parseSiteSelector(r), States: query["state"], After: query.Get("after"), Limit: limit})
+	return s.Fleet.ListSites(r.Context(), admin.SiteQuery{SiteSelector: parseSiteSelector(r), States: query["state"], After: query.Get("after"), Limit: limit})
 }
 
 // describeSite handles GET /flotilla/v1/sites/NAME.
 func (s *server) describeSite(r *http.Request) (any, error) {
-	return describeSiteWithBlocks(r.Context(), s.fleet, s.Admin.Blocks, mux.Vars(r)["site"])
+	return describeSiteWithBlocks(r.Context(), s.Fleet, s.Admin.Blocks, mux.Vars(r)["site"])
 }
 
 func describeSiteWithBlocks(ctx context.Context, fleet Fleet, blocks Blocks, name string) (admin.SiteDetails, error) {
@@ -153,7 +161,7 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 		return err
 	}
 
-	found, err := s.fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, sites)
+	found, err := s.Fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, sites)
 	if err != nil {
 		return err
 	}
@@ -180,15 +188,15 @@ func (s *server) addSiteToken(r *http.Request) (any, error) {
 	if s.Auth.Open() {
 		return nil, errNoAccountsForSites
 	}
-	return s.fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)
+	return s.Fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)
 }
 
-func (s *server) listSiteTokens(r *http.Request) (any, error) { return s.fleet.ListTokens(r.Context()) }
+func (s *server) listSiteTokens(r *http.Request) (any, error) { return s.Fleet.ListTokens(r.Context()) }
 
 // removeSiteToken handles DELETE /flotilla/v1/site-tokens/NAME.
 func (s *server) removeSiteToken(r *http.Request) (any, error) {
 	name := mux.Vars(r)["token"]
-	return s.fleet.RemoveToken(r.Context(), auditSiteChange(r, "site token "+name, nil), name)
+	return s.Fleet.RemoveToken(r.Context(), auditSiteChange(r, "site token "+name, nil), name)
 }
 
 // addSitePin handles POST /flotilla/v1/site-pins.
@@ -197,14 +205,14 @@ func (s *server) addSitePin(r *http.Request) (any, error) {
 	if err := decodeJSONBody(r, &pin); err != nil {
 		return nil, err
 	}
-	return s.fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
+	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
 }
 
-func (s *server) listSitePins(r *http.Request) (any, error) { return s.fleet.ListPins(r.Context()) }
+func (s *server) listSitePins(r *http.Request) (any, error) { return s.Fleet.ListPins(r.Context()) }
 
 // removeSitePin handles DELETE /flotilla/v1/site-pins?site=&label=&repo=&tag=&list=.
 func (s *server) removeSitePin(r *http.Request) (any, error) {
 	query := r.URL.Query()
 	pin := admin.SitePin{Site: query.Get("site"), Labels: query["label"], Repo: query.Get("repo"), Tag: query.Get("tag"), List: query.Get("list")}
-	return s.fleet.RemovePin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), nil), pin)
+	return s.Fleet.RemovePin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), nil), pin)
 }

@@ -17,20 +17,10 @@ import (
 // maxUntaggedPerResponse is large, because each page scans the whole repository.
 const maxUntaggedPerResponse = 10_000
 
-// spaceExplainer is an ImageExplainer that also says why space is not freed.
-type spaceExplainer interface {
-	MeasureEarlierReleases(ctx context.Context, repo string, space metadata.Space) (admin.EarlierReleases, error)
-	// ExplainUntagged sets the field Retention of the images.
-	ExplainUntagged(ctx context.Context, repo string, images []admin.UntaggedImage) error
-}
-
 // describeSpace returns the space of repo with its earlier releases, or without them if they cannot be measured.
 func (s *server) describeSpace(ctx context.Context, repo string, space metadata.Space) admin.RepositorySpace {
 	described := admin.RepositorySpace{Repository: repo, Space: admin.Space(space)}
-	if s.space == nil {
-		return described
-	}
-	kept, err := s.space.MeasureEarlierReleases(ctx, repo, space)
+	kept, err := s.Admin.Explainer.MeasureEarlierReleases(ctx, repo, space)
 	if err != nil {
 		s.Log.Debug("could not measure the earlier releases", "repository", repo, "error", err)
 		return described
@@ -69,10 +59,8 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 		return err
 	}
 	if s.maySeeAllSpace(r) && p.Last == "" && r.URL.Query().Get("repo") == "" {
-		list.Bucket = s.summarizeBucket(ctx)
-		if s.IdleUploadBytes != nil {
-			list.IdleUploadBytes = s.IdleUploadBytes(ctx)
-		}
+		list.Bucket = s.Admin.Bucket.Summarize(ctx)
+		list.IdleUploadBytes = s.IdleUploadBytes(ctx)
 	}
 	return writeJSON(w, http.StatusOK, list)
 }
@@ -82,18 +70,11 @@ func (s *server) maySeeAllSpace(r *http.Request) bool {
 	return state.isOperator || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
 }
 
-func (s *server) summarizeBucket(ctx context.Context) *admin.BucketStatus {
-	if s.Admin.Bucket == nil {
-		return nil
-	}
-	return s.Admin.Bucket.Summarize(ctx)
-}
-
 // listVisibleQuotas returns the quotas that cover the repositories in repos to which the sender may push. A
 // quota may name other repositories, so it is shown only to clients whose pushes it limits.
 func (s *server) listVisibleQuotas(r *http.Request, repos []string) ([]admin.QuotaUsage, error) {
 	state := requestStateFrom(r)
-	return s.quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
+	return s.Admin.Quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
 		return !state.isOperator && s.Auth.Allow(state.principal, repo, auth.Push) != nil
 	}))
 }
@@ -143,10 +124,9 @@ func (s *server) readUntaggedPage(w http.ResponseWriter, r *http.Request, repo, 
 	if !hasBegun {
 		return list, oci.ErrConflict.Because("%s is no longer an untagged image: list them again from the start", last)
 	}
-	if s.space != nil {
-		if err := s.space.ExplainUntagged(ctx, repo, list.Images); err != nil { // the list is of use without the reasons
-			s.Log.Debug("could not find out why untagged images stay", "repository", repo, "error", err)
-		}
+	// The list is of use without the reasons.
+	if err := s.Admin.Explainer.ExplainUntagged(ctx, repo, list.Images); err != nil {
+		s.Log.Debug("could not find out why untagged images stay", "repository", repo, "error", err)
 	}
 	for _, image := range list.Images {
 		if image.Retention != nil {

@@ -23,25 +23,6 @@ type Syncer interface {
 	SyncStatus(ctx context.Context) (admin.SyncsStatus, error)
 }
 
-// noSyncs is the Syncer of a registry without upstreams.
-type noSyncs struct{}
-
-func (noSyncs) Syncs(context.Context) ([]admin.Sync, error) { return nil, nil }
-
-func (noSyncs) AddSync(context.Context, string, admin.Sync) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noSyncs) RemoveSync(context.Context, string, string) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrNotFound
-}
-
-func (noSyncs) RunSync(context.Context, string) error { return oci.ErrNotFound }
-
-func (noSyncs) SyncStatus(context.Context) (admin.SyncsStatus, error) {
-	return admin.SyncsStatus{}, nil
-}
-
 // listSyncs handles GET /flotilla/v1/syncs.
 func (s *server) listSyncs(w http.ResponseWriter, r *http.Request) error {
 	all, err := s.Admin.Syncs(r.Context())

@@ -14,18 +14,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// TagSetter sets several tags in one transaction. metadata.Catalog implements it.
-type TagSetter interface {
-	SetTags(ctx context.Context, targets []metadata.TagTarget) error
-	Cluster() metadata.Cluster
-}
-
 // setTagBatch handles POST /flotilla/v1/tags/batch. It sets all tags or none, so that no site list
 // holds half a release. The client needs the right to push to each repository.
 func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Tags == nil {
-		return oci.ErrUnsupported
-	}
 	var batch admin.TagBatch
 	if err := decodeJSONBody(r, &batch); err != nil {
 		return err
@@ -123,7 +114,7 @@ func (s *server) describeTagBatch(r *http.Request, batch admin.TagBatch) (p publ
 		for i, t := range p.tags {
 			p.tags[i].IsImmutable = isImmutable(t.Repo, t.Tag)
 		}
-		return s.Admin.Tags.SetTags(ctx, p.tags)
+		return s.Catalog.SetTags(ctx, p.tags)
 	}
 	return p, nil
 }

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -37,6 +36,5 @@ func TestABatchSetsAllTagsOrNone(t *testing.T) {
 		"a mirrored tag":   {arrange: func(m *fakeMesh) { m.mirrored = "b" }, request: both, status: 403},
 		"a deleted layer":  {arrange: func(m *fakeMesh) { m.prepare("DELETE /v2/b/blobs/LAYER") }, request: both, status: 400, shows: []string{"b lacks the blob LAYER", `"detail":["LAYER"]`}},
 		"no account":       {sender: anonymous, request: both, status: 401, shows: []string{"repository:a:pull,push"}, omits: unchecked},
-		"no service":       {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Tags = nil }, request: both, status: 400},
 	})
 }

@@ -45,10 +45,7 @@ func (s *server) undoTakeOver(w http.ResponseWriter, r *http.Request) error {
 func (s *server) serveUpstreamChange(w http.ResponseWriter, r *http.Request, change func(actor, host string) (admin.UpstreamChange, error)) error {
 	host := r.URL.Query().Get("host")
 	state := requestStateFrom(r)
-	switch {
-	case s.Admin.Switch == nil:
-		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
-	case host == "":
+	if host == "" {
 		return oci.ErrUnsupported.Because("the parameter host is required")
 	}
 	result, err := change(state.accountName, host)

@@ -17,16 +17,22 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// noAdmin lets nobody administer anything.
-func noAdmin() api.Admin {
-	o := recordingAdmin{}
-	return api.Admin{Check: func(string) error { return oci.ErrUnauthorized }, Members: o, Collector: o, Archive: o, Checker: o, Pinner: o}
-}
-
 // recordingAdmin notes what an operator had it do.
 type recordingAdmin struct {
 	did   *[]string
 	fails bool // a backup does, midway
+}
+
+// attachTo lets o do all the operations that it has.
+func (o recordingAdmin) attachTo(a *api.Admin) {
+	a.Members = o
+	a.Collector = o
+	a.Archive = o
+	a.Checker = o
+	a.Pinner = o
+	a.Dropper = o
+	a.Tuner = o
+	a.ZoneTuner = o
 }
 
 func (o recordingAdmin) note(format string, args ...any) error {
@@ -68,6 +74,21 @@ func (o recordingAdmin) Backup(_ context.Context, w io.Writer, blobs bool) error
 func (o recordingAdmin) Restore(_ context.Context, r io.Reader) (any, error) {
 	b, err := io.ReadAll(r)
 	return struct{}{}, errors.Join(err, o.note("restore %s", b))
+}
+
+func (o recordingAdmin) BackupBestEffort(_ context.Context, _ io.Writer, blobs, _ bool, _ io.Reader) error {
+	return o.note("best-effort backup %v", blobs)
+}
+
+func (o recordingAdmin) BackupUnconfirmed(_ context.Context, _ io.Writer, blobs, _ bool, _ io.Reader) error {
+	return o.note("unconfirmed backup %v", blobs)
+}
+
+func (o recordingAdmin) RecordBackup(blobs bool) { _ = o.note("confirm backup %v", blobs) }
+
+func (o recordingAdmin) RestoreBestEffort(_ context.Context, r io.Reader) (any, error) {
+	b, err := io.ReadAll(r)
+	return struct{}{}, errors.Join(err, o.note("best-effort restore %s", b))
 }
 
 func (o recordingAdmin) SetCopies(_ context.Context, _ string, n int) error {
@@ -115,13 +136,13 @@ func TestAdmin(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		var did []string
 		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-			o := recordingAdmin{did: &did}
-			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, ZoneTuner: o, Check: func(token string) error {
+			recordingAdmin{did: &did}.attachTo(&cfg.Admin)
+			cfg.Admin.Check = func(token string) error {
 				if token != "1.good" {
 					return oci.ErrUnauthorized
 				}
 				return nil
-			}}
+			}
 		})
 		for _, row := range []struct {
 			method, path, body string
@@ -155,7 +176,10 @@ func TestAdmin(t *testing.T) {
 			{"GET", "statehash", "", http.StatusOK, "hash"},
 			{"POST", "backup", "", http.StatusOK, "backup false"},
 			{"POST", "backup?blobs", "", http.StatusOK, "backup true"},
-			{"POST", "backup?best-effort&unconfirmed", "", http.StatusOK, "backup false"},
+			{"POST", "backup?best-effort&unconfirmed", "", http.StatusOK, "unconfirmed backup false"},
+			{"POST", "backup?best-effort&blobs", "", http.StatusOK, "best-effort backup true"},
+			{"POST", "backup/confirm?blobs", "", http.StatusOK, "confirm backup true"},
+			{"POST", "restore?best-effort", "archive", http.StatusOK, "best-effort restore archive"},
 			{"POST", "restore", "archive", http.StatusOK, "restore archive"},
 			{"GET", "backup", "", http.StatusMethodNotAllowed, ""},
 			{"POST", "pins", `{"zone": "z", "repo": "a/**"}`, http.StatusCreated, "operator pins z a/**"},
@@ -219,8 +243,8 @@ func TestBackupFailsMidway(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-			o := recordingAdmin{fails: true}
-			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(string) error { return nil }}
+			recordingAdmin{fails: true}.attachTo(&cfg.Admin)
+			cfg.Admin.Check = func(string) error { return nil }
 		})
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.url+"/flotilla/v1/backup", nil)
 		if err != nil {

@@ -45,9 +45,6 @@ func (s *server) undelete(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (s *server) planUndelete(r *http.Request) (result admin.Undeletion, plan metadata.Undeletion, err error) {
-	if s.Admin.Undeleter == nil || s.meshLevel() < metadata.LevelLifecycle {
-		return result, plan, oci.ErrUnsupported.Because("deletions can be undone only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	q := admin.UndeleteQuery{Repository: mux.Vars(r)["name"], Reference: mux.Vars(r)["reference"]}
 	if text := r.URL.Query().Get("since"); text != "" {
 		if q.Since, err = time.Parse(time.RFC3339, text); err != nil {
@@ -91,7 +88,7 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 			}
 		}
 		if len(plan.Blobs) > 0 { // a blob returns as an upload would
-			if err := s.quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
+			if err := s.Admin.Quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
 				return p, err
 			}
 		}
@@ -156,7 +153,7 @@ func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (
 	}
 	charge := quotaCharge{repo: plan.Repo}
 	isPublished := map[digest.Digest]bool{}
-	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.blobs.Open)))
+	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.Blobs.Open)))
 	for _, d := range plan.Manifests {
 		m, body, err := load(r.Context(), d)
 		if err != nil {

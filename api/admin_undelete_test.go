@@ -8,7 +8,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -64,9 +63,7 @@ func TestUndeletingContentNeedsMoreThanUndeletingATag(t *testing.T) {
 		"a blob beyond the quota": {
 			arrange: inOrder(blob, func(m *fakeMesh) { m.fail("CheckUpload", oci.ErrDenied) }), request: undeleteAll, status: 403, shows: []string{"CheckUpload[a]"},
 		},
-		"nothing":            {level: metadata.LevelLifecycle, request: undeleteAll, status: 200},
-		"older members":      {level: metadata.LevelLifecycle - 1, request: undeleteAll, status: 400},
-		"no service":         {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Undeleter = nil }, request: undeleteAll, status: 400},
+		"nothing":            {request: undeleteAll, status: 200},
 		"a malformed time":   {arrange: tag, request: undeleteAll + "&since=today", status: 400},
 		"a form for a tag":   {arrange: tag, request: "POST /undelete?repo=a&ref=prod", status: 303, tags: "NEW NEW", shows: []string{"Location:[/images/a@NEW]"}},
 		"a form for a blob":  {arrange: blob, request: "POST /undelete?repo=a&ref=NEW", status: 303, shows: []string{"Location:[/images/a]"}},

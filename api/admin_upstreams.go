@@ -13,11 +13,6 @@ import (
 type UpstreamKeeper interface {
 	// Upstreams returns the status of all upstreams, sorted by host and without passwords.
 	Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error)
-	// UpstreamSettings returns the configuration of the upstreams that have not been removed,
-	// without passwords. It reads only local state.
-	UpstreamSettings() ([]admin.Upstream, error)
-	// CheckUpstream validates u and returns it in normalised form, or returns ErrUnsupported.
-	CheckUpstream(u admin.Upstream) (admin.Upstream, error)
 	// AddUpstream adds an upstream, or replaces the one with the same host.
 	AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error)
 	// RemoveUpstream stops mirroring an upstream. Stored images remain available. It returns
@@ -40,25 +35,6 @@ func CheckLevelForUpstreams(level uint32) error {
 		return oci.ErrUnsupported.Because("upstreams can be added only once all members run %s", oci.DescribeLevel(levelUpstreams))
 	}
 	return nil
-}
-
-// noUpstreams is the UpstreamKeeper of a registry that does not support mirroring.
-type noUpstreams struct{}
-
-func (noUpstreams) Upstreams(context.Context) ([]admin.UpstreamStatus, error) { return nil, nil }
-
-func (noUpstreams) UpstreamSettings() ([]admin.Upstream, error) { return nil, nil }
-
-func (noUpstreams) CheckUpstream(admin.Upstream) (admin.Upstream, error) {
-	return admin.Upstream{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noUpstreams) AddUpstream(context.Context, string, admin.Upstream) (admin.UpstreamChange, error) {
-	return admin.UpstreamChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noUpstreams) RemoveUpstream(context.Context, string, string) (admin.UpstreamChange, error) {
-	return admin.UpstreamChange{}, oci.ErrNotFound
 }
 
 // listUpstreams handles GET /flotilla/v1/upstreams.

@@ -5,7 +5,6 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Webhooks manages the webhooks, which are a mesh-wide setting. Methods that take a name return
@@ -19,16 +18,6 @@ type Webhooks interface {
 	// Test sends a test event from the node that sends the webhook's events.
 	Test(ctx context.Context, actor, name string) (admin.WebhookTest, error)
 	Status(ctx context.Context) (admin.WebhooksStatus, error)
-}
-
-// requireWebhooks refuses the request if the server has no Admin.Webhooks.
-func (s *server) requireWebhooks(next handler) handler {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		if s.Admin.Webhooks == nil {
-			return oci.ErrUnsupported
-		}
-		return next(w, r)
-	}
 }
 
 // listWebhooks handles GET /flotilla/v1/webhooks.

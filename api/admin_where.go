@@ -13,8 +13,8 @@ import (
 
 // Sites prefetches images to zones and reports their progress, for deployment pipelines.
 type Sites interface {
-	// WhereFor is like Config.Where, but skips the children of an index that are for other
-	// platforms. A nil platform selects all.
+	// WhereFor returns the nodes that hold an image. It fails with the same errors as a pull. It skips
+	// the children of an index that are for other platforms. A nil platform selects all.
 	WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (admin.Whereabouts, error)
 	// FetchAt tells the members of a zone to fetch the missing parts of an image. It returns once
 	// they have started, and is idempotent.
@@ -22,10 +22,6 @@ type Sites interface {
 	// AddProgress sets Received and Why for the zones that lack blobs. If only is not empty, it
 	// handles just that zone.
 	AddProgress(ctx context.Context, found *admin.Whereabouts, only string)
-}
-
-// ZoneLocator is implemented by Sites that also ask the upstream of a mirrored image for its parts.
-type ZoneLocator interface {
 	// WhereInZone is like WhereFor, for a client that wants to know whether a zone holds the whole
 	// image. It sets Unconfirmed.
 	WhereInZone(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error)
@@ -51,13 +47,10 @@ func (s *server) getImageLocation(w http.ResponseWriter, r *http.Request) error 
 // locateImage returns the nodes that hold an image, with the transfer progress of zone, or of all
 // zones if zone is empty.
 func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (found admin.Whereabouts, err error) {
-	if s.Sites == nil {
-		return s.Where(ctx, repo, ref)
-	}
 	if zone != "" {
-		found, err = s.sites.WhereInZone(ctx, repo, ref, platform, zone)
+		found, err = s.Sites.WhereInZone(ctx, repo, ref, platform, zone)
 	} else {
-		found, err = s.sites.WhereFor(ctx, repo, ref, platform)
+		found, err = s.Sites.WhereFor(ctx, repo, ref, platform)
 	}
 	if err == nil {
 		err = s.checkImageUnblocked(ctx, repo, found.Digest)
@@ -67,7 +60,7 @@ func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference
 		err = nil
 	}
 	if err == nil {
-		s.sites.AddProgress(ctx, &found, zone)
+		s.Sites.AddProgress(ctx, &found, zone)
 	}
 	return found, err
 }
@@ -93,8 +86,5 @@ func (s *server) prefetchImage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if s.Sites == nil {
-		return oci.ErrUnsupported
-	}
-	return writeAccepted(w, s.sites.FetchAt(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone")))
+	return writeAccepted(w, s.Sites.FetchAt(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone")))
 }

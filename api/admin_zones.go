@@ -22,9 +22,6 @@ const maxZoneLen = 63
 
 // setSurvivalGoal handles PUT /flotilla/v1/settings/survive?value=zone.
 func (s *server) setSurvivalGoal(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.ZoneTuner == nil {
-		return oci.ErrUnsupported
-	}
 	goal := r.URL.Query().Get("value")
 	if goal != admin.SurviveNode && goal != admin.SurviveZone {
 		return oci.ErrUnsupported.Because("value must be node or zone")
@@ -35,9 +32,6 @@ func (s *server) setSurvivalGoal(w http.ResponseWriter, r *http.Request) error {
 // setMainZone handles PUT /flotilla/v1/settings/main-zone?value=b, and DELETE, which clears the
 // setting.
 func (s *server) setMainZone(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.ZoneTuner == nil {
-		return oci.ErrUnsupported
-	}
 	zone := ""
 	if r.Method == http.MethodPut {
 		zone = r.URL.Query().Get("value")

@@ -3,11 +3,14 @@ package api
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
 	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -38,6 +41,16 @@ type Blobs interface {
 	// Renew has the effect of repeating Put, without sending the content again. It returns
 	// ErrOverdue if the blob has been deleted in the meantime.
 	Renew(ctx context.Context, d digest.Digest) error
+	// OpenSized calls open, and replaces a stored copy whose size is not want. A truncated file would
+	// otherwise produce a response that looks complete.
+	OpenSized(ctx context.Context, d digest.Digest, want int64, open openBlobFunc) (io.ReadSeekCloser, int64, error)
+	// OpenUncached reads a blob without storing a copy.
+	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+
+	// HasLiveCopy reports whether a node that can be reached holds the linked blob d.
+	HasLiveCopy(ctx context.Context, d digest.Digest) bool
+	// ConfirmInTwoZones waits until the listed blobs are in two zones, if the mesh requires that.
+	ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Digest, error)) error
 }
 
 // Uploads manages blob upload sessions. A session has an opaque ID, and is bound to the repository
@@ -52,6 +65,8 @@ type Uploads interface {
 	// Finish appends r and stores the upload as the blob d. It is idempotent.
 	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (size int64, err error)
 	Cancel(ctx context.Context, u oci.Upload) error
+	// AdoptUpload moves an empty upload to this node, under a new ID.
+	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
 }
 
 // Health reports whether this node can serve requests. Its errors are of package oci. Every client
@@ -61,8 +76,8 @@ type Health interface {
 	Writable(ctx context.Context) error // returns nil if there is a quorum and disk space for writes
 }
 
-// Config configures the handler of the public port. Sites, Web, Latest, Mirror, Metrics and the
-// fields after Log are optional; the others are required.
+// Config configures the handler of the public port. Every interface, function and pointer is
+// required, except Web, Metrics and Audit, which a node's flags can turn off.
 type Config struct {
 	Node    string // this node's name, sent in the Flotilla-Node header
 	Blobs   Blobs
@@ -73,29 +88,26 @@ type Config struct {
 	// Status returns the JSON response of GET /flotilla/v1/status. It may include blob digests,
 	// which can belong to any repository, only if digests is set.
 	Status func(ctx context.Context, digests bool) any
-	// Where returns the nodes that hold an image. It fails with the same errors as a pull.
-	Where func(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error)
-	// Sites prefetches images to zones. If it is nil, prefetching is unsupported.
+	// Sites locates images, and prefetches them to zones.
 	Sites Sites
 	// Web returns the mesh's status for the web pages. If it is nil, no pages are served.
 	Web func(ctx context.Context) web.Mesh
 	// Latest returns the locations of the images on the home page. The result may be a few minutes
-	// old, and omits images whose location is unknown. If Latest is nil, the page shows no
-	// locations.
+	// old, and omits images whose location is unknown.
 	Latest  func(ctx context.Context, images []ImageID) map[ImageID]admin.Whereabouts
 	Admin   Admin           // operations of the admin API
 	Auth    *auth.Authority // access control
-	Mirror  Mirror          // serves the repositories of upstreams; nil disables mirroring
+	Mirror  Mirror          // serves the repositories of upstreams
 	Metrics http.Handler    // serves GET /metrics; nil if metrics have their own port
 	Observe func(Served)    // called once for each finished request
 	Log     *slog.Logger
 
 	// Deltas tries to serve a GET of the blob d as a delta. It does so only if the client requests a
 	// delta and readable allows the base blob. Otherwise it returns false, and the blob is sent
-	// whole. If Deltas is nil, no deltas are served.
+	// whole.
 	Deltas func(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool
 
-	// Fleet serves and manages the sites that follow this mesh. If it is nil, there are none.
+	// Fleet serves and manages the sites that follow this mesh.
 	Fleet Fleet
 	// MaxSitePolls and MaxSiteDownloads limit the concurrent requests of all sites, so that other
 	// clients always find room. Zero means 12,288 and 2,048.
@@ -105,10 +117,10 @@ type Config struct {
 	// use. No account or address gets more than remains free. Zero means 1 GiB and 65,536.
 	RequestMemory, RequestFiles int64
 
-	// CheckFitness, if set, returns the node's lasting fault or "", and whether load balancers should prefer another node.
+	// CheckFitness returns the node's lasting fault or "", and whether load balancers should prefer another node.
 	CheckFitness func() (fault string, isYielding bool)
 
-	// IdleUploadBytes, if set, returns the size of the idle uploads on all nodes.
+	// IdleUploadBytes returns the size of the idle uploads on all nodes.
 	IdleUploadBytes func(context.Context) int64
 
 	// Audit receives an entry for each change, export and refusal, and with AuditPulls for each read.
@@ -117,7 +129,7 @@ type Config struct {
 	AuditPulls bool
 
 	// RedactedMetrics serves GET /metrics to clients that are not administrators, in a mesh
-	// that has accounts. It must name no repositories. If it is nil, all clients get Metrics.
+	// that has accounts. It must name no repositories.
 	RedactedMetrics http.Handler
 
 	// RegistryName is a host that means this registry in the ns parameter, or "". It takes
@@ -128,17 +140,17 @@ type Config struct {
 	// address, in logs and for rate limits.
 	TrustedProxies []netip.Prefix
 
-	// OnPull, if set, is called for each manifest that a client of the registry API gets, unless the setting
+	// OnPull is called for each manifest that a client of the registry API gets, unless the setting
 	// ignorePullsBy names the client. It must not block.
 	OnPull func(repo string, d digest.Digest)
 
-	// OpenLocal opens a blob only if this node's disk has it. If it is nil, descriptions of images omit
+	// OpenLocal opens a blob only if this node's disk has it. Descriptions of images use it for
 	// configs that are too large to fetch from other nodes.
 	OpenLocal func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	// Inspect configures the descriptions of images.
 	Inspect inspect.Options
 
-	// Outcomes receives how each push and pull ends. If it is nil, only the home page reports failing ones.
+	// Outcomes receives how each push and pull ends.
 	Outcomes *Outcomes
 
 	// Idle is how long a client may stall while it sends a request body or reads a response. Zero
@@ -161,7 +173,6 @@ type Served struct {
 // server is the state shared by all handlers.
 type server struct {
 	Config
-	dependencies
 	budget           *admission.Budget          // for all requests but probes
 	monitoringBudget *admission.Budget          // for status and metrics while budget is used up
 	parseSlots       chan struct{}              // semaphore for large manifests being parsed
@@ -180,33 +191,14 @@ type server struct {
 // New returns the handler for the public port. It must be the root handler of its http.Server,
 // because an http.ServeMux would redirect unclean paths.
 func New(cfg Config) (http.Handler, error) {
-	if cfg.Blobs == nil || cfg.Uploads == nil || cfg.Catalog == nil || cfg.Health == nil || cfg.Room == nil ||
-		!cfg.Admin.hasRequiredFields() || cfg.Status == nil || cfg.Where == nil || cfg.Auth == nil || cfg.Observe == nil || cfg.Log == nil {
-		return nil, errors.New("api: incomplete Config")
+	if missing := listMissingParts(cfg); len(missing) > 0 {
+		return nil, fmt.Errorf("api: Config lacks %s", strings.Join(missing, ", "))
 	}
+
 	if cfg.Idle <= 0 {
 		cfg.Idle = time.Minute
 	}
-	if cfg.Outcomes == nil {
-		cfg.Outcomes = NewOutcomes(0, func(digest.Digest) bool { return false })
-	}
-	if cfg.Mirror == nil {
-		cfg.Mirror = noMirror{}
-	}
-	if cfg.Admin.UpstreamKeeper == nil {
-		cfg.Admin.UpstreamKeeper = noUpstreams{}
-	}
-	if cfg.Admin.Sections == nil {
-		keeper := keeperKind{cfg.Admin.UpstreamKeeper, cfg.Catalog}
-		cfg.Admin.UpstreamKeeper = keeper
-		cfg.Admin.Sections = []settings.Section{settings.ListSection("upstreams", keeper)}
-	}
-	if cfg.Admin.Quotas == nil {
-		cfg.Admin.Quotas = noQuotas{}
-	}
-	if cfg.Admin.Syncer == nil {
-		cfg.Admin.Syncer = noSyncs{}
-	}
+
 	s := &server{
 		Config: cfg, parseSlots: make(chan struct{}, maxConcurrentParses), uploadsByAccount: newConcurrencyLimiter(),
 		budget: admission.NewBudget(admission.Weight{
@@ -214,7 +206,6 @@ func New(cfg Config) (http.Handler, error) {
 		}),
 		monitoringBudget: admission.NewBudget(admission.Weight{Bytes: monitoringReserve * baseWeight, Files: monitoringReserve * filesPerRequest}),
 	}
-	s.dependencies = resolveDependencies(cfg)
 	s.operations = openapi.Operations()
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)
@@ -231,4 +222,30 @@ func New(cfg Config) (http.Handler, error) {
 		}
 	}
 	return withNoStoreDefault(s.withHostPrefixRewrite(withDryRunRewrite(s.newRouter()))), nil
+}
+
+// listMissingParts returns the names of the required fields that cfg leaves nil. It finds them by their types, so
+// a new field is required without a further line here.
+func listMissingParts(cfg Config) []string {
+	isOptional := func(name string) bool { return name == "Web" || name == "Metrics" || name == "Audit" }
+	missing := slices.DeleteFunc(listNilFields("", reflect.ValueOf(cfg)), isOptional)
+
+	missing = append(missing, listNilFields("Admin.", reflect.ValueOf(cfg.Admin))...)
+	if len(cfg.Admin.Sections) == 0 {
+		missing = append(missing, "Admin.Sections")
+	}
+	return missing
+}
+
+// listNilFields returns the names of the nil interfaces, functions and pointers in a struct, each after prefix.
+func listNilFields(prefix string, parts reflect.Value) (names []string) {
+	for i := range parts.NumField() {
+		field := parts.Field(i)
+		kind := field.Kind()
+		isPart := kind == reflect.Interface || kind == reflect.Func || kind == reflect.Pointer
+		if isPart && field.IsNil() {
+			names = append(names, prefix+parts.Type().Field(i).Name)
+		}
+	}
+	return names
 }

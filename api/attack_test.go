@@ -165,7 +165,7 @@ func TestAttacks(t *testing.T) {
 				challenge := resp.Header.Get("WWW-Authenticate")
 				if _, after, found := strings.Cut(challenge, `realm="`); resp.StatusCode == 401 && found && strings.HasPrefix(challenge, "Bearer") {
 					realm, _, _ := strings.Cut(after, `"`)
-					if u, err := url.Parse(realm); err != nil || u.Path != "/token" || u.Host != host || u.User != nil {
+					if u, err := url.Parse(realm); err != nil || u.Path != "/v2/token" || u.Host != host || u.User != nil {
 						t.Errorf("Host %q: %s", host, challenge)
 					}
 				}
@@ -183,7 +183,7 @@ func TestAttacks(t *testing.T) {
 				{head{"X-Forwarded-Proto": "https", "X-Forwarded-Host": "evil.example", "X-Forwarded-Port": "1"}, secure},
 				{head{"Forwarded": "host=evil.example;proto=https"}, secure},
 			} {
-				n.do(t, "GET", "/v2/", row.sent, nil).want(t, 401, head{"WWW-Authenticate": `Bearer realm="` + row.origin + `/token",service="flotilla"`})
+				n.do(t, "GET", "/v2/", row.sent, nil).want(t, 401, head{"WWW-Authenticate": `Bearer realm="` + row.origin + `/v2/token",service="flotilla"`})
 			}
 		})
 		simnet.RunRow(t, "request smuggling pairs", func(t *testing.T) {

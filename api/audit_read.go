@@ -74,9 +74,6 @@ func (s *server) readAuditTrail(r *http.Request, n int) (admin.AuditList, error)
 	if found.Freshness.Degraded {
 		list.Warnings = append(list.Warnings, "this node cannot reach the leader, so the newest entries may be missing")
 	}
-	if s.meshLevel() < metadata.LevelLifecycle {
-		list.Warnings = append(list.Warnings, "the mesh keeps an audit trail only once all members run "+oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	stats, err := s.Catalog.AuditStats()
 	list.More = found.More
 	list.Dropped = stats.Dropped

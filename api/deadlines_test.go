@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -58,12 +59,12 @@ func withPipes(t *testing.T, test func(t *testing.T, dial func() net.Conn)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		h, err := api.New(api.Config{
-			Node: "n1", Blobs: store, Uploads: store, Catalog: new(metadata.Catalog), Health: health{}, Room: func() error { return nil },
-			Admin: noAdmin(), Auth: open, Web: func(context.Context) web.Mesh { return web.Mesh{} },
-			Status: func(context.Context, bool) any { return strings.Repeat("x", 8<<20) }, Where: new(node).where, Metrics: http.HandlerFunc(slow),
-			Observe: func(api.Served) {}, Log: slog.New(slog.DiscardHandler), Idle: time.Minute,
-		})
+		cfg := apitest.NewConfig(store, new(metadata.Catalog), open)
+		cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }
+		cfg.Status = func(context.Context, bool) any { return strings.Repeat("x", 8<<20) }
+		cfg.Metrics = http.HandlerFunc(slow)
+		cfg.Idle = time.Minute
+		h, err := api.New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,6 @@
 // Every request passes through these files, in this order:
 //
 //	api.go              the server, its configuration and the interfaces that it depends on
-//	dependencies.go     the further methods that handlers use, resolved once
 //	routes.go           the route table, and the wrapper for request IDs, logging and errors
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
@@ -96,8 +95,6 @@
 //	admin_registries.go the hosts for which clients use the mesh, and the probe that proves it
 //	admin_takeover.go   taking an upstream over, and setting it offline
 //	admin_zones.go      the survival goal and the main zone
-//	compat.go           released names and configurations that moved to other packages
-//	compat_adapters.go  fallbacks for dependencies that have only the exported methods
 //
 // The web pages, which package web renders:
 //

@@ -40,7 +40,13 @@ func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority
 }
 
 // MeshLevel returns the highest feature level that all members support.
-func MeshLevel(c *metadata.Catalog) uint32 { return document.MeshLevel(c) }
+func MeshLevel(c *metadata.Catalog) uint32 {
+	level := uint32(metadata.FeatureLevel)
+	for _, m := range c.Members() {
+		level = min(level, m.Level)
+	}
+	return level
+}
 
 // KeepDeleted returns the setting keepDeleted, or 0 if it has its default.
 func KeepDeleted(from settings.Reader) (time.Duration, error) {

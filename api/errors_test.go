@@ -73,7 +73,7 @@ func TestErrorAnswers(t *testing.T) {
 	}
 
 	// No kind may be forgotten: an unknown one is a 500.
-	source, err := os.ReadFile("oci/error.go")
+	source, err := os.ReadFile("../internal/oci/error.go")
 	if err != nil {
 		t.Fatal(err)
 	}

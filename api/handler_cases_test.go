@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -28,7 +29,6 @@ const (
 
 // handlerCase is one request to a new fakeMesh. Its texts name digests by the keys of fakeMesh.digests.
 type handlerCase struct {
-	level     uint32 // of the mesh; the current one by default
 	configure func(*api.Config, *metadata.Cluster)
 	arrange   func(*fakeMesh)
 	rights    string // of alice in the repository a; if set, she is the sender
@@ -81,11 +81,11 @@ func (c handlerCase) run(t *testing.T) {
 // also called short. Fakes stand in for the rest of a mesh, and write their calls to the transcript.
 type fakeMesh struct {
 	*node
-	api.Quotas
-	api.BrokenImages
-	api.Verifier
-	api.Blocks
-	api.Releases
+	apitest.Quotas
+	apitest.BrokenImages
+	apitest.Verifier
+	apitest.Blocks
+	apitest.Releases
 	t          *testing.T
 	transcript lines
 	digests    map[string]digest.Digest
@@ -107,13 +107,13 @@ type fakeMesh struct {
 
 func newFakeMesh(t *testing.T, c handlerCase) *fakeMesh {
 	m := &fakeMesh{t: t, hooks: map[string]func() error{}, digests: map[string]digest.Digest{"LAYER": digest.FromString("layer of OLD")}}
-	m.node = newNodeOfLevel(t, cmp.Or(c.level, metadata.FeatureLevel), func(cfg *api.Config, cluster *metadata.Cluster) {
+	m.node = newNode(t, func(cfg *api.Config, cluster *metadata.Cluster) {
 		withSecret(cfg, cluster)
 		cfg.Blobs = fakeMeshBlobs{cfg.Blobs, m}
 		cfg.Mirror = fakeMeshMirror{mesh: m}
 		cfg.Audit = slog.New(slog.NewJSONHandler(&m.transcript, nil))
 		cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }
-		cfg.Admin.Quotas, cfg.Admin.Tags, cfg.Admin.Broken, cfg.Admin.Releases = m, m, m, m
+		cfg.Admin.Quotas, cfg.Admin.Broken, cfg.Admin.Releases = m, m, m
 		cfg.Admin.Deleter, cfg.Admin.Undeleter, cfg.Admin.Verifier, cfg.Admin.Blocks = m, m, m, m
 		if c.configure != nil {
 			c.configure(cfg, cluster)
@@ -299,12 +299,6 @@ func (m *fakeMesh) CheckImage(ctx context.Context, repo string, root digest.Dige
 	return err
 }
 
-func (m *fakeMesh) Cluster() metadata.Cluster { return m.catalog.Cluster() }
-
-func (m *fakeMesh) SetTags(ctx context.Context, targets []metadata.TagTarget) error {
-	return m.catalog.SetTags(ctx, targets)
-}
-
 type fakeMeshBlobs struct {
 	api.Blobs
 	mesh *fakeMesh
@@ -335,7 +329,7 @@ func (b fakeMeshBlobs) ConfirmInTwoZones(_ context.Context, list func() ([]diges
 
 // fakeMeshMirror has the manifests that the mesh stores, and the blobs in fakeMesh.cached.
 type fakeMeshMirror struct {
-	api.BasicMirror
+	apitest.Mirror
 	mesh *fakeMesh
 }
 

@@ -42,23 +42,21 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 			err = werr
 		}
 	}
-	if isSwitchOn(r, "preferred") && s.CheckFitness != nil {
+	if isSwitchOn(r, "preferred") {
 		fault, isYielding := s.CheckFitness()
 		checks["preferred"] = cmp.Or(fault, "ok")
 		if isYielding {
 			err = oci.ErrUnavailable.Because("%s", fault)
 		}
 	}
-	if s.stock != nil {
-		switch isSite, lack := s.stock.CheckStocked(); {
-		case lack == nil:
-			checks["site"] = "ok"
-		case isSwitchOn(r, "site"):
-			checks["site"] = toClientError(lack).Message
-			err = lack
-		case isSite:
-			checks["site"] = toClientError(lack).Message
-		}
+	switch isSite, lack := s.Admin.Site.CheckStocked(); {
+	case lack == nil:
+		checks["site"] = "ok"
+	case isSwitchOn(r, "site"):
+		checks["site"] = toClientError(lack).Message
+		err = lack
+	case isSite:
+		checks["site"] = toClientError(lack).Message
 	}
 	status := http.StatusOK
 	if err != nil {
@@ -76,7 +74,7 @@ func (s *server) serveMetrics(w http.ResponseWriter, r *http.Request) error {
 	if s.Metrics == nil {
 		return oci.ErrNotFound
 	}
-	if s.RedactedMetrics == nil || s.maySeeAllMetrics(w, r) {
+	if s.maySeeAllMetrics(w, r) {
 		s.Metrics.ServeHTTP(w, r)
 	} else {
 		s.RedactedMetrics.ServeHTTP(w, r)
@@ -112,7 +110,7 @@ func (s *server) getStatus(w http.ResponseWriter, r *http.Request) error {
 // getAPIVersionCheck handles GET /v2/ (end-1). It contacts no other node, so it also works during an
 // election.
 func (s *server) getAPIVersionCheck(w http.ResponseWriter, r *http.Request) error {
-	if requestStateFrom(r).principal.ByCertificate() && s.meshLevel() >= levelInviteLogin {
+	if requestStateFrom(r).principal.ByCertificate() {
 		if err := s.Auth.InviteLogin(w, r); err != nil {
 			requestStateFrom(r).action = "" // an invitation to log in is not a refusal, so skip the audit log
 			return s.addAuthChallenge(w, r, err)
@@ -120,10 +118,6 @@ func (s *server) getAPIVersionCheck(w http.ResponseWriter, r *http.Request) erro
 	}
 	return writeJSON(w, http.StatusOK, struct{}{})
 }
-
-// levelInviteLogin is the feature level at which all nodes understand a client's reply to
-// Authority.InviteLogin. All must, because the reply may reach another node.
-const levelInviteLogin = 6
 
 // extension is an entry of the discovery response; see distribution-spec, extensions/_oci.md.
 type extension struct {

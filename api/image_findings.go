@@ -19,7 +19,7 @@ const (
 )
 
 func isScanningSetUp(findings Findings) bool {
-	return findings != nil && findings.Scanning().Robot != ""
+	return findings.Scanning().Robot != ""
 }
 
 // addTagFindings fills in the findings of tags whose kinds are set. The right to list the tags does not suffice for that.

@@ -17,9 +17,9 @@ import (
 // deleteAsSender previews or carries out a deletion with the rights of the sender.
 func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) (admin.Deletion, error) {
 	if s.isFromAdmin(r) {
-		return s.deleter.DeleteAsAdmin(contextWithActor(r), request)
+		return s.Admin.Deleter.DeleteAsAdmin(contextWithActor(r), request)
 	}
-	deletion, err := s.deleter.Delete(contextWithActor(r), request)
+	deletion, err := s.Admin.Deleter.Delete(contextWithActor(r), request)
 	s.redactReasons(r, deletion.InUse)
 	return deletion, err
 }

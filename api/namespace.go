@@ -27,7 +27,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 		setNamespaceHeader(w, r, registry)
 		return repo, oci.CheckName(repo) // the host may make it too long
 	}
-	repo, mirrored := s.mirror.Resolve(registry, name)
+	repo, mirrored := s.Mirror.Resolve(registry, name)
 	if !mirrored {
 		repo = name
 	}
@@ -38,7 +38,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 	switch err := s.checkHostIsSelf(r, registry); {
 	case err == nil:
 		repo = name
-		if own, ok := s.mirror.Resolve("", name); ok {
+		if own, ok := s.Mirror.Resolve("", name); ok {
 			repo = own
 		}
 	case !mirrored:
@@ -56,7 +56,7 @@ func (s *server) newScopeResolver(w http.ResponseWriter, r *http.Request) auth.S
 	return func(service, name string) string {
 		pull := *r
 		pull.URL = &url.URL{Path: "/v2/"}
-		if _, isTakenOver := s.mirror.TakenOverName(service, ""); isTakenOver {
+		if _, isTakenOver := s.Mirror.TakenOverName(service, ""); isTakenOver {
 			pull.Host = service
 		} else if s.takenOverHost(&pull) == "" && s.isHostPrefix(service) {
 			name = service + "/" + strings.TrimPrefix(name, service+"/")
@@ -75,7 +75,7 @@ func (s *server) isHostPrefix(host string) bool {
 	if !looksLikeHost || strings.ContainsAny(host, "/:") {
 		return false
 	}
-	_, isTakenOver := s.mirror.TakenOverName("", host+"/any")
+	_, isTakenOver := s.Mirror.TakenOverName("", host+"/any")
 	return isTakenOver || s.isMirrored(host+"/any")
 }
 
@@ -121,15 +121,15 @@ func (s *server) isRegistryName(host string) bool {
 }
 
 func (s *server) isCentreName(host string) bool {
-	return slices.ContainsFunc(s.mirror.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
+	return slices.ContainsFunc(s.Mirror.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
 }
 
 // nameForRuntimes returns the host by which container runtimes pull the mesh's own repositories, or "". A site with
 // only bundles stands in for its centre. An enrolled site mirrors all hosts, so runtimes can fall back to the centre.
 func (s *server) nameForRuntimes() string {
 	if s.RegistryName == "" {
-		hasCentre, _ := s.mirror.HasCentre()
-		if names := s.mirror.CentreNames(); !hasCentre && len(names) > 0 {
+		hasCentre, _ := s.Mirror.HasCentre()
+		if names := s.Mirror.CentreNames(); !hasCentre && len(names) > 0 {
 			return names[0]
 		}
 	}

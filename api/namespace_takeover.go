@@ -21,7 +21,7 @@ func (s *server) takenOverHost(r *http.Request) string {
 	if host == "" && strings.HasPrefix(r.URL.Path, "/v2/") {
 		host = r.Host
 	}
-	if _, ok := s.mirror.TakenOverName(host, ""); !ok {
+	if _, ok := s.Mirror.TakenOverName(host, ""); !ok {
 		return ""
 	}
 	return host
@@ -34,11 +34,11 @@ func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok
 	if host == "" && namespaceParam(r) != "" {
 		return "", false
 	}
-	if repo, ok = s.mirror.TakenOverName(host, name); !ok {
+	if repo, ok = s.Mirror.TakenOverName(host, name); !ok {
 		return "", false
 	}
 	// The names of the wildcard upstream have no prefix, so one may begin with the host of another upstream.
-	if normalized, isMirrored := s.mirror.Resolve("", repo); isMirrored {
+	if normalized, isMirrored := s.Mirror.Resolve("", repo); isMirrored {
 		return normalized, true
 	}
 	return repo, true
@@ -47,7 +47,7 @@ func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok
 // takenOverPrefix returns what the local names begin with of the registry that r is addressed to. It
 // is empty unless that was taken over. Lists show names without it.
 func (s *server) takenOverPrefix(r *http.Request) string {
-	prefix, _ := s.mirror.TakenOverName(s.takenOverHost(r), "")
+	prefix, _ := s.Mirror.TakenOverName(s.takenOverHost(r), "")
 	return prefix
 }
 
@@ -56,7 +56,7 @@ func (s *server) takenOverPrefix(r *http.Request) string {
 // repository.
 func (s *server) appendNamespaceIfNeeded(r *http.Request, path string) string {
 	if registry := namespaceParam(r); registry != "" {
-		if _, ok := s.mirror.TakenOverName(r.Host, ""); ok {
+		if _, ok := s.Mirror.TakenOverName(r.Host, ""); ok {
 			separator := "?"
 			if strings.Contains(path, "?") {
 				separator = "&"

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -72,7 +73,7 @@ func TestNamespace(t *testing.T) {
 
 // takenOverWildcard is a mirror of Docker Hub's alpine, in a mesh that has taken over old.example as
 // its wildcard upstream.
-type takenOverWildcard struct{ api.BasicMirror }
+type takenOverWildcard struct{ apitest.Mirror }
 
 func (takenOverWildcard) TakenOverName(host, name string) (string, bool) {
 	return name, host == "old.example"

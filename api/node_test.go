@@ -21,7 +21,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -67,42 +67,35 @@ func (a *atomicHealth) Writable(ctx context.Context) error { return a.Load().Wri
 // newNode starts a node; change, where not nil, alters its configuration.
 func newNode(t testing.TB, change func(*api.Config, *metadata.Cluster)) *node {
 	t.Helper()
-	return newNodeOfLevel(t, metadata.FeatureLevel, change)
-}
-
-// newNodeOfLevel is newNode in a mesh whose members all understand level.
-func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metadata.Cluster)) *node {
-	t.Helper()
 	dir := t.TempDir()
 	store, err := disk.Open(disk.Config{Dir: filepath.Join(dir, "bytes")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	n := &node{blobs: filepath.Join(dir, "bytes", "blobs"), log: new(lines)}
-	cfg := api.Config{
-		Node: "n1", Blobs: store, Uploads: store, Health: health{}, Room: func() error { return nil },
-		Status: func(_ context.Context, digests bool) any {
-			if digests {
-				return map[string]string{"leader": "n1", "digest": "sha256:1"}
-			}
-			return map[string]string{"leader": "n1"}
-		},
-		Where:   n.where,
-		Admin:   noAdmin(),
-		Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "up 1") }),
-		Observe: n.observe,
-		Log:     slog.New(slog.NewJSONHandler(n.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
+	cfg := apitest.NewConfig(store, nil, nil) // the catalog and the authority depend on the changes
+	cfg.Status = func(_ context.Context, digests bool) any {
+		if digests {
+			return map[string]string{"leader": "n1", "digest": "sha256:1"}
+		}
+		return map[string]string{"leader": "n1"}
 	}
+	recordingAdmin{}.attachTo(&cfg.Admin)
+	cfg.Metrics = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "up 1") })
+	cfg.RedactedMetrics = cfg.Metrics
+	cfg.Observe = n.observe
+	cfg.Log = slog.New(slog.NewJSONHandler(n.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+
 	cluster := metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1}
 	if change != nil {
 		change(&cfg, &cluster)
 	}
-	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, level, n)
+	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, n)
+	cfg.Sites = apitest.Sites{Catalog: cfg.Catalog}
 	n.catalog = cfg.Catalog
 	if n.auth, err = auth.New(auth.Config{
 		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Now: n.now, Log: cfg.Log,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		Network:      network.New(simnet.Of(t)),
+		Network: network.New(simnet.Of(t)),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -126,6 +119,13 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	return n
 }
 
+// useDisk replaces the disk of a node.
+func useDisk(cfg *api.Config, d apitest.Disk) {
+	cfg.Blobs = apitest.Store{Disk: d}
+	cfg.Uploads = apitest.Store{Disk: d}
+	cfg.OpenLocal = d.Open
+}
+
 // handlerWithPublicURL is the handler of n with a configured public URL.
 func (n *node) handlerWithPublicURL(t testing.TB, publicURL string) http.Handler {
 	t.Helper()
@@ -144,17 +144,12 @@ func (n *node) handlerWithPublicURL(t testing.TB, publicURL string) http.Handler
 	return h
 }
 
-// where says of an image that it is here.
-func (n *node) where(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error) {
-	m, err := n.catalog.Manifest(ctx, repo, ref)
-	return admin.Whereabouts{Repository: repo, Digest: m.Digest}, err
-}
-
 // noSettings is a mesh that has agreed on nothing.
 type noSettings struct{}
 
 func (noSettings) Version() uint64                        { return 0 }
 func (noSettings) List(string) ([]settings.Record, error) { return nil, nil }
+func (noSettings) ListRepositories() ([]string, error)    { return nil, nil }
 func (noSettings) Sync(context.Context) error             { return nil }
 func (noSettings) Change(context.Context, string, ...settings.Change) (bool, error) {
 	return false, oci.ErrUnavailable
@@ -185,7 +180,7 @@ func openCatalog(t testing.TB, dir string, n *node) (*metadata.Catalog, string) 
 }
 
 // newCatalog founds a mesh of one, for n.
-func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, n *node) *metadata.Catalog {
+func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, n *node) *metadata.Catalog {
 	t.Helper()
 	c, address := openCatalog(t, dir, n)
 	key, _, err := ed25519.GenerateKey(nil)
@@ -194,7 +189,7 @@ func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: level, Address: address}
+	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: metadata.FeatureLevel, Address: address}
 	if err := c.Found(ctx, cluster, self); err != nil {
 		t.Fatal(err)
 	}

@@ -71,23 +71,15 @@ func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// versionReader names images by tags that have never moved.
-type versionReader interface {
-	ReadVersionTags(images []ImageID) (map[ImageID]string, error)
-}
-
 // addVersionTags names both images of each move. shown has the views of changes, whose tags the client may list.
 func (s *server) addVersionTags(changes []metadata.NameChange, shown []web.Change) {
-	if s.versions == nil {
-		return
-	}
 	var images []ImageID
 	for i, c := range changes {
 		if shown[i].Kind == admin.ChangeMoved {
 			images = append(images, ImageID{Repository: c.Repository, Digest: c.Before}, ImageID{Repository: c.Repository, Digest: c.Digest})
 		}
 	}
-	versions, _ := s.versions.ReadVersionTags(images) // the page is of use with digests
+	versions, _ := s.Admin.Releases.ReadVersionTags(images) // the page is of use with digests
 	for i, c := range changes {
 		shown[i].BeforeVersion = versions[ImageID{Repository: c.Repository, Digest: c.Before}]
 		shown[i].Version = versions[ImageID{Repository: c.Repository, Digest: c.Digest}]
@@ -128,9 +120,6 @@ func (s *server) listRecentTags(r *http.Request, showsZones bool) (shown []web.L
 // fillBytesHeldPerZone records in shown[i] how much of images[i] each zone holds. It skips images that the
 // client may not pull.
 func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, images []ImageID) {
-	if s.Latest == nil {
-		return
-	}
 	pullable := slices.DeleteFunc(slices.Clone(images), func(one ImageID) bool {
 		return s.Auth.Allow(requestStateFrom(r).principal, one.Repository, auth.Pull) != nil
 	})
@@ -260,10 +249,7 @@ func (s *server) handlePrefetchForm(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	if s.Sites == nil {
-		return oci.ErrUnsupported
-	}
-	if err := s.sites.FetchAt(r.Context(), repo, ref, nil, zone); err != nil {
+	if err := s.Sites.FetchAt(r.Context(), repo, ref, nil, zone); err != nil {
 		return err
 	}
 	separator := ":"

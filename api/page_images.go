@@ -94,7 +94,7 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	view.IsTakenBack = view.Sites.TakenBack || s.isTakenBack(repo, found.Digest)
 	mayChange := s.Auth.Open() || !requestStateFrom(r).principal.Anonymous()
 	view.MayTag = mayChange // a promotion needs no right to push here
-	view.MayFetch = s.Sites != nil && mayChange
+	view.MayFetch = mayChange
 	view.Fetching = r.URL.Query().Get("fetching")
 	view.ExpandsFindings = r.URL.Query().Has("findings")
 	if view.ExpandsFindings { // the list is too long to send again and again

@@ -97,9 +97,9 @@ func toTagView(ctx context.Context, blocks Blocks, repo string, t admin.TagInfo)
 	return view
 }
 
-// isImageBlocked reports whether the image d or one of its platforms is blocked. blocks may be nil.
+// isImageBlocked reports whether the image d or one of its platforms is blocked.
 func isImageBlocked(ctx context.Context, blocks Blocks, repo string, d digest.Digest) bool {
-	return blocks != nil && errors.Is(blocks.CheckImage(ctx, repo, d, nil), oci.ErrDenied)
+	return errors.Is(blocks.CheckImage(ctx, repo, d, nil), oci.ErrDenied)
 }
 
 // serveImagesPage handles GET /images?q=&last=&sort=&skip=. It lists the repositories that match q. If q

@@ -111,9 +111,6 @@ func findPageOfRollback(request admin.RollbackRequest) string {
 // groupUndoButtons leaves one button for the moves of a transaction, or of a group's last release, and leads it to the
 // preview of them all. shown has the views of changes.
 func (s *server) groupUndoButtons(r *http.Request, changes []metadata.NameChange, shown []web.Change) {
-	if s.Admin.Releases == nil {
-		return
-	}
 	var offered []metadata.NameChange
 	for i := range shown {
 		if shown[i].MayUndo && shown[i].Kind == admin.ChangeMoved {
@@ -135,9 +132,6 @@ func (s *server) groupUndoButtons(r *http.Request, changes []metadata.NameChange
 
 // warnOfSplitRelease returns a warning if a --together pin has other tags beside one that is about to move.
 func (s *server) warnOfSplitRelease(w http.ResponseWriter, r *http.Request, repo, tag string) ([]string, error) {
-	if s.Admin.Releases == nil {
-		return nil, nil
-	}
 	viewer, err := s.newReleaseViewer(w, r)
 	if err != nil {
 		return nil, err

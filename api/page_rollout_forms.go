@@ -28,13 +28,7 @@ var errPreviewOutdated = oci.ErrConflict.Because("nothing was changed, because t
 
 // requireRolloutAdmin returns an error unless the client may pause, resume and recall.
 func (s *server) requireRolloutAdmin(r *http.Request) error {
-	if err := s.Auth.Allow(requestStateFrom(r).principal, "", auth.Admin); err != nil {
-		return err
-	}
-	if s.Fleet == nil || s.Admin.Releases == nil || s.Admin.Blocks == nil {
-		return oci.ErrUnsupported
-	}
-	return nil
+	return s.Auth.Allow(requestStateFrom(r).principal, "", auth.Admin)
 }
 
 // parseSiteChoice reads the form of web.Preview.Sites. One text field may have several labels.
@@ -65,7 +59,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	}
 
 	choice := parseSiteChoice(r)
-	planned, failure := s.fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, false)
+	planned, failure := s.Fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, false)
 	view, err := s.newSitesPreview(r, "Pause", choice, failure)
 	if failure != nil {
 		return view, err
@@ -91,7 +85,7 @@ func (s *server) handlePauseForm(w http.ResponseWriter, r *http.Request) error {
 
 	choice := parseSiteChoice(r)
 	actor := auditSiteChange(r, "pause sites "+choice.String(), nil)
-	done, err := s.fleet.PauseSites(r.Context(), actor, choice, r.PostForm.Has("hold-new-tags"))
+	done, err := s.Fleet.PauseSites(r.Context(), actor, choice, r.PostForm.Has("hold-new-tags"))
 	if err != nil {
 		return err
 	}
@@ -142,7 +136,7 @@ func (s *server) handleResumeForm(w http.ResponseWriter, r *http.Request) error 
 		return errPreviewOutdated
 	}
 
-	done, err := s.fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
+	done, err := s.Fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
 	if err != nil {
 		return err
 	}

@@ -43,7 +43,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.withRedirectToNestedRepos(s.requireAction(auth.List, s.serveRepositoryPage))}))
 	// A browser that saves a link does not ask for HTML.
 	m.Path("/download").MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.getImageFile)}))
-	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
+	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.serveSitePage)}))
 	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositorySpacePage)}))
 	for path, on := range map[string]methodHandlers{
 		"/":          {"GET": s.serveHomePage},
@@ -52,11 +52,11 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/activity":  {"GET": s.withOptionalLogin(s.serveActivityPage)},
 		"/space":     {"GET": s.withOptionalLogin(s.serveSpacePage)},
 		"/pins":      {"GET": s.requireAdminUnlessOpen(s.servePinsPage)},
-		"/blocks":    {"GET": s.requireAdminUnlessOpen(s.requireBlocks(s.serveBlocksPage))},
-		"/retention": {"GET": s.requireAdminUnlessOpen(s.requireRetention(s.serveRetentionPage))},
-		"/sites":     {"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitesPage))},
+		"/blocks":    {"GET": s.requireAdminUnlessOpen(s.serveBlocksPage)},
+		"/retention": {"GET": s.requireAdminUnlessOpen(s.serveRetentionPage)},
+		"/sites":     {"GET": s.requireAdminUnlessOpen(s.serveSitesPage)},
 		"/upstreams": {"GET": s.requireAdminUnlessOpen(s.serveUpstreamsPage)},
-		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.serveWebhooksPage))},
+		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.serveWebhooksPage)},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
 		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm, "issue-password": s.handleIssuePasswordForm, "revoke-password": s.handleRevokePasswordForm}),
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
@@ -127,9 +127,9 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.Refusal = requestStateFrom(r).formRefusal
 	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
-	f.HasSites = s.maySeeSiteNames(r) && s.Fleet != nil && s.fleet.CountSites() > 0
-	f.HasReleases = (f.Admin || f.Account != "") && s.Admin.Releases != nil && s.Fleet != nil && s.fleet.CountSites() > 0
-	f.HasBlocks = f.Admin && s.Admin.Blocks != nil && s.Admin.Blocks.CountBlocks() > 0
+	f.HasSites = s.maySeeSiteNames(r) && s.Fleet.CountSites() > 0
+	f.HasReleases = (f.Admin || f.Account != "") && s.Fleet.CountSites() > 0
+	f.HasBlocks = f.Admin && s.Admin.Blocks.CountBlocks() > 0
 	f.MayControlRollouts = f.HasSites && f.Account != "" && s.Auth.Allow(principal, "", auth.Admin) == nil
 	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f
@@ -208,8 +208,8 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 	view.Here = "/pins"
 	view.Unheld = status.Unheld
 	view.Every = meshRefreshSeconds
-	if s.Fleet != nil && !status.Degraded {
-		forSites, err := s.fleet.ListPins(r.Context())
+	if !status.Degraded {
+		forSites, err := s.Fleet.ListPins(r.Context())
 		if err != nil {
 			return err
 		}

@@ -138,7 +138,7 @@ func (s *server) isKnownRepository(r *http.Request, name string) bool {
 	if oci.CheckName(name) != nil {
 		return false
 	}
-	if repo, ok := s.mirror.Resolve("", name); ok {
+	if repo, ok := s.Mirror.Resolve("", name); ok {
 		name = repo
 	}
 	if principal := requestStateFrom(r).principal; s.Auth.Allow(principal, name, auth.Pull) != nil && s.Auth.Allow(principal, name, auth.List) != nil {

@@ -21,7 +21,7 @@ func (s *server) serveSitesPage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Sites{Frame: s.newPageFrame(r, "Sites"), Filter: filter}
 	view.Here = "/sites"
 	var err error
-	view.SiteList, err = s.fleet.ListSites(r.Context(), newSiteQuery(filter))
+	view.SiteList, err = s.Fleet.ListSites(r.Context(), newSiteQuery(filter))
 	switch {
 	case errors.Is(err, oci.ErrUnsupported): // keep the form, so that the user can correct it
 		view.Problem = toClientError(err).Message
@@ -46,7 +46,7 @@ func newSiteQuery(filter web.SiteFilter) admin.SiteQuery {
 
 // serveSitePage handles GET /sites/NAME.
 func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
-	details, err := describeSiteWithBlocks(r.Context(), s.fleet, s.Admin.Blocks, mux.Vars(r)["site"])
+	details, err := describeSiteWithBlocks(r.Context(), s.Fleet, s.Admin.Blocks, mux.Vars(r)["site"])
 	if err != nil {
 		return err
 	}

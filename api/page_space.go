@@ -38,7 +38,7 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 	slices.SortStableFunc(view.Largest, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	view.Repositories, view.Largest = len(names), view.Largest[:min(len(names), rowsPerPage)]
 	if s.maySeeAllSpace(r) {
-		view.Bucket = s.summarizeBucket(r.Context())
+		view.Bucket = s.Admin.Bucket.Summarize(r.Context())
 	}
 	if view.Admin {
 		view.Quotas, err = s.Admin.Quotas.AllQuotas(r.Context())

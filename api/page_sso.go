@@ -11,7 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // ssoLink returns the URL that starts a login through the identity provider. The browser must receive the
@@ -78,12 +77,8 @@ func (s *server) handleIssuePasswordForm(w http.ResponseWriter, r *http.Request)
 		return err
 	}
 	_, host := s.clientSchemeAndHost(r)
-	warnings := warningsIfNotAllApplied(everywhere)
-	if !hasAllRights && MeshLevel(s.Catalog) < metadata.LevelLifecycle {
-		warnings = append(warnings, "Nodes that run an earlier version give it all your rights.")
-	}
 	return s.writeOutcome(w, r, web.Outcome{
-		Heading: "Your new password", Secret: password, Warnings: warnings,
+		Heading: "Your new password", Secret: password, Warnings: warningsIfNotAllApplied(everywhere),
 		Message:  rights + " It works as long as your account does, which each login through the identity provider renews.",
 		Commands: []string{formatDockerLogin(state.accountName, host)},
 	})

@@ -33,21 +33,19 @@ func (s *server) serveDeleteTagPreview(w http.ResponseWriter, r *http.Request) e
 		Action: "/tags/delete?" + queryFromNonEmptyPairs("repo", repo, "ref", tag, "was", was).Encode(),
 		Back:   "/images/" + repo + ":" + tag,
 	}
-	if s.Admin.Deleter != nil {
-		preview, err := s.deleteAsSender(r, admin.DeletionRequest{Targets: []admin.DeletionTarget{{Repository: repo, Tag: tag}}})
-		if err != nil {
-			return err
-		}
-		if s.Auth.Allow(requestStateFrom(r).principal, repo, auth.List) == nil {
-			view.Effects = []string{"Its image keeps " + admin.Pluralize(preview.Results[0].KeptTags, "other tag.", "other tags.")}
-		} else {
-			preview.InUse = nil // the API shows it only with that right
-		}
-		s.addSiteLosses(r, &preview)
-		view.Losses = preview.SiteLosses
-		for _, line := range preview.InUse {
-			view.Warnings = append(view.Warnings, "In use: "+line)
-		}
+	preview, err := s.deleteAsSender(r, admin.DeletionRequest{Targets: []admin.DeletionTarget{{Repository: repo, Tag: tag}}})
+	if err != nil {
+		return err
+	}
+	if s.Auth.Allow(requestStateFrom(r).principal, repo, auth.List) == nil {
+		view.Effects = []string{"Its image keeps " + admin.Pluralize(preview.Results[0].KeptTags, "other tag.", "other tags.")}
+	} else {
+		preview.InUse = nil // the API shows it only with that right
+	}
+	s.addSiteLosses(r, &preview)
+	view.Losses = preview.SiteLosses
+	for _, line := range preview.InUse {
+		view.Warnings = append(view.Warnings, "In use: "+line)
 	}
 	if risk := s.explainFinalDeletion(r, repo, digest.Digest(was)); risk != "" {
 		view.Warnings = append(view.Warnings, risk)
@@ -152,7 +150,7 @@ func describeTagChange(change admin.Promotion, was digest.Digest) web.Preview {
 
 // warnOfFollowingSites counts the sites whose list has a tag. It names none, so any account that may push can see it.
 func warnOfFollowingSites(ctx context.Context, fleet Fleet, repo, tag string) []string {
-	if fleet == nil || fleet.CountSites() == 0 {
+	if fleet.CountSites() == 0 {
 		return nil
 	}
 	found, err := fleet.LocateImage(ctx, repo, oci.Reference{Tag: tag}, admin.SiteSelector{Site: "*"})

@@ -68,7 +68,7 @@ func (s *server) publish(r *http.Request, repos []string, describe func() (publi
 	if err := callIfSet(p.linkCached); err != nil {
 		return err
 	}
-	confirmer := imageConfirmer{catalog: s.Catalog, blobs: s.blobs, limitRead: s.limitManifestReads(r)}
+	confirmer := imageConfirmer{catalog: s.Catalog, blobs: s.Blobs, limitRead: s.limitManifestReads(r)}
 	lacksBlobs, err := confirmer.confirm(r.Context(), p.images)
 	if err != nil {
 		return err
@@ -118,7 +118,7 @@ func (s *server) checkQuotas(r *http.Request, charges []quotaCharge) error {
 		return nil
 	}
 	for _, c := range charges {
-		if err := s.quotas.CheckManifests(r.Context(), c.repo, c.manifests, c.areAttachments); err != nil {
+		if err := s.Admin.Quotas.CheckManifests(r.Context(), c.repo, c.manifests, c.areAttachments); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (s *server) commitWithinQuotas(r *http.Request, charges []quotaCharge, comm
 		return commit()
 	}
 	all := charges[len(charges)-1]
-	return s.quotas.Reserve(r.Context(), all.repo, all.manifests, func() error { return s.checkQuotas(r, charges) }, commit)
+	return s.Admin.Quotas.Reserve(r.Context(), all.repo, all.manifests, func() error { return s.checkQuotas(r, charges) }, commit)
 }
 
 // describeManifestPut returns the publication that stores m in repo, with these tags.
@@ -143,7 +143,7 @@ func (s *server) describeManifestPut(r *http.Request, repo string, m oci.Manifes
 	}
 	if len(body) > s.Catalog.InlineLimit() {
 		put.Body = nil
-		p.storeBody = func() error { return s.blobs.Put(r.Context(), m.Digest, m.Size, bytes.NewReader(body)) }
+		p.storeBody = func() error { return s.Blobs.Put(r.Context(), m.Digest, m.Size, bytes.NewReader(body)) }
 	}
 	p.commit = func(ctx context.Context, placed time.Time, isImmutable tagPredicate) error {
 		put.Placed = placed

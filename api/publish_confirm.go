@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
@@ -39,7 +38,7 @@ type publishedImage struct {
 // imageConfirmer decides whether images are fit for a tag.
 type imageConfirmer struct {
 	catalog *metadata.Catalog
-	blobs   fullBlobs
+	blobs   Blobs
 	// limitRead wraps each read of a manifest that is stored as a blob.
 	limitRead func(metadata.BodyReader) metadata.BodyReader
 }
@@ -49,7 +48,7 @@ type imageConfirmer struct {
 func ConfirmImage(ctx context.Context, catalog *metadata.Catalog, blobs Blobs, repo string, d digest.Digest, filter oci.WalkFilter) error {
 	c := imageConfirmer{
 		catalog:   catalog,
-		blobs:     resolve[fullBlobs](slog.New(slog.DiscardHandler), blobs, adaptBlobs(blobs)),
+		blobs:     blobs,
 		limitRead: func(read metadata.BodyReader) metadata.BodyReader { return read },
 	}
 	_, err := c.confirm(ctx, []publishedImage{{repo: repo, digest: d, filter: filter}})

@@ -11,7 +11,6 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -104,7 +103,6 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 			arrange: func(m *fakeMesh) { m.during("Confirm", func() { m.send(root, "DELETE /v2/a/blobs/LAYER") }) },
 			request: promoteOldTo("c"), status: 400,
 		},
-		"a promotion with older members": {level: admin.LevelZones - 1, request: promoteOldTo("b"), status: 400, omits: []string{"Confirm["}},
 		"a promotion to a malformed tag": {request: "POST " + promotePath + " " + promotion("a", "OLD", "b", "-"), status: 400, omits: []string{"Confirm["}},
 		"a promotion without a login":    {sender: anonymous, request: promoteOldTo("b"), status: 401, shows: []string{"repository:b:pull,push", `repository:a:pull"`}},
 	})

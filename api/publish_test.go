@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -22,10 +23,10 @@ import (
 // is also called short/app. The bench stands in for the rest of a mesh, and fails as the test says.
 type tagBench struct {
 	*node
-	api.Quotas
-	api.BrokenImages
-	api.Verifier
-	api.Blocks
+	apitest.Quotas
+	apitest.BrokenImages
+	apitest.Verifier
+	apitest.Blocks
 	from, to digest.Digest
 	index    string
 	blocked  digest.Digest
@@ -57,7 +58,7 @@ func (b benchBlobs) ConfirmInTwoZones(_ context.Context, list func() ([]digest.D
 }
 
 type benchMirror struct {
-	api.Mirror
+	apitest.Mirror
 	bench *tagBench
 }
 
@@ -84,15 +85,9 @@ func (b *tagBench) CheckImage(_ context.Context, repo string, d digest.Digest, _
 	return failIf(repo == "full/app" && d == b.blocked, oci.NewBlockedError(d, "bad"))
 }
 
-func (b *tagBench) Cluster() metadata.Cluster { return b.catalog.Cluster() }
-
-func (b *tagBench) SetTags(ctx context.Context, targets []metadata.TagTarget) error {
-	return b.catalog.SetTags(ctx, targets)
-}
-
 // RollBack refuses an immutable tag, as package broken does.
 func (b *tagBench) RollBack(ctx context.Context, r admin.Rollback) error {
-	return b.SetTags(ctx, []metadata.TagTarget{{Repo: r.Repository, Tag: r.Tag, Digest: r.To, IsImmutable: b.auth.Immutable(r.Repository, r.Tag)}})
+	return b.catalog.SetTags(ctx, []metadata.TagTarget{{Repo: r.Repository, Tag: r.Tag, Digest: r.To, IsImmutable: b.auth.Immutable(r.Repository, r.Tag)}})
 }
 
 func (b *tagBench) PlanUndelete(_ context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error) {
@@ -115,7 +110,7 @@ func newTagBench(t *testing.T) *tagBench {
 	b := &tagBench{duringWait: func() {}}
 	b.node = newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
 		cfg.Blobs, cfg.Mirror = benchBlobs{cfg.Blobs, b}, benchMirror{bench: b}
-		cfg.Admin.Quotas, cfg.Admin.Tags, cfg.Admin.Broken, cfg.Admin.Undeleter, cfg.Admin.Verifier = b, b, b, b, b
+		cfg.Admin.Quotas, cfg.Admin.Broken, cfg.Admin.Undeleter, cfg.Admin.Verifier = b, b, b, b
 		cfg.Admin.Blocks = b
 		cfg.Room = func() error { return failIf(b.isDiskFull, oci.ErrDiskFull) }
 		cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }

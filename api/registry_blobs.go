@@ -25,12 +25,12 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	repo, open := mux.Vars(r)["name"], s.blobs.Open
+	repo, open := mux.Vars(r)["name"], s.Blobs.Open
 	var link metadata.Blob
 	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
-		link.Size, err = s.mirror.Blob(r.Context(), repo, d)
+		link.Size, err = s.Mirror.Blob(r.Context(), repo, d)
 		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-			return s.mirror.Open(ctx, repo, d)
+			return s.Mirror.Open(ctx, repo, d)
 		}
 	} else {
 		link, err = s.Catalog.Blob(r.Context(), repo, d)
@@ -44,13 +44,13 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 			return oci.ErrBlobUnknown
 		}
 		if s.needsLinkForPush(repo, d) { // a pushing client will skip the upload, so verify that the content exists
-			content, size, err := s.blobs.OpenSized(r.Context(), d, link.Size, s.blobs.Open)
+			content, size, err := s.Blobs.OpenSized(r.Context(), d, link.Size, s.Blobs.Open)
 			if err != nil {
 				return err
 			}
 			_ = content.Close()
 			link.Size = size
-		} else if !s.isMirrored(repo) || s.mirror.Pushes(repo) == nil {
+		} else if !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil {
 			if err := s.requireLiveCopy(r.Context(), d); err != nil {
 				return err
 			}
@@ -59,7 +59,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	// A delta bypasses Mirror.Open and its check of the blob's origin. So a mirrored blob gets no
 	// bases unless it passes the check for a base itself.
-	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.mirror.HasHere(r.Context(), repo, d) })
+	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.Mirror.HasHere(r.Context(), repo, d) })
 	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
 	blob := oci.Descriptor{Digest: d, Size: link.Size}
 	read := describeRead(r, repo, blob.Size)
@@ -95,7 +95,7 @@ type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int
 
 // openBlob passes read to open, and checks the size of the content.
 func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
-	content, _, err := s.blobs.OpenSized(oci.WithRead(ctx, blob.Digest, read), blob.Digest, blob.Size, open)
+	content, _, err := s.Blobs.OpenSized(oci.WithRead(ctx, blob.Digest, read), blob.Digest, blob.Size, open)
 	return content, err
 }
 
@@ -104,7 +104,7 @@ func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Rea
 func (s *server) serveDelta(
 	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, read oci.Read, readable func(digest.Digest) bool, open openBlobFunc,
 ) (isServed, wasOpened bool, openErr error) {
-	if s.Deltas == nil || r.Header["A-Im"] == nil {
+	if r.Header["A-Im"] == nil {
 		return false, false, nil
 	}
 	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
@@ -130,7 +130,7 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	repo := mux.Vars(r)["name"]
-	if err := s.deleter.CheckUnlisted(r.Context(), repo, oci.Reference{Digest: d}, s.isFromAdmin(r)); err != nil {
+	if err := s.Admin.Deleter.CheckUnlisted(r.Context(), repo, oci.Reference{Digest: d}, s.isFromAdmin(r)); err != nil {
 		return err
 	}
 	if err := s.checkNoImmutableParent(r.Context(), repo, d); err != nil {

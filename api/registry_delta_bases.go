@@ -24,7 +24,7 @@ func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Dig
 	mayPull := func(other string) bool {
 		return s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil
 	}
-	return deltaBaseRule{s.Catalog, s.mirror}.allows(r.Context(), repo, base, mayPull)
+	return deltaBaseRule{s.Catalog, s.Mirror}.allows(r.Context(), repo, base, mayPull)
 }
 
 type deltaBaseRule struct {

@@ -41,7 +41,7 @@ func (s *server) listTags(w http.ResponseWriter, r *http.Request) error {
 func (s *server) listOfferedTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (offered metadata.List[string], _ error) {
 	for {
 		page, err := s.listAllTags(w, r, repo, p)
-		if err != nil || s.Admin.IsTagOmitted == nil {
+		if err != nil {
 			return page, err
 		}
 
@@ -101,11 +101,9 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 // because they are mirrored and not synced. A sync's name is private, so it is taken into account only if the
 // sender may list the whole pattern.
 func (s *server) setCachedOnlyHeader(w http.ResponseWriter, pattern string, isVisible func(repo string) bool) {
-	if s.canClassifyPatterns {
-		isMirrored, isSynced := s.mirror.ClassifyPattern(pattern)
-		sampleRepo := strings.NewReplacer("**", "any/name", "*", "any").Replace(pattern)
-		w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(sampleRepo))))
-	}
+	isMirrored, isSynced := s.Mirror.ClassifyPattern(pattern)
+	sampleRepo := strings.NewReplacer("**", "any/name", "*", "any").Replace(pattern)
+	w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(sampleRepo))))
 }
 
 // listReferrers handles GET referrers (end-12a, end-12b), and responds with an image index. An

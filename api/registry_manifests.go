@@ -32,8 +32,8 @@ func (s *server) isUse(r *http.Request) bool {
 		return false
 	}
 	account := requestStateFrom(r).accountName
-	if s.OnPull == nil || account == "" {
-		return s.OnPull != nil
+	if account == "" {
+		return true
 	}
 	current, _ := s.currentHousekeeping()
 	return !slices.Contains(current.IgnorePullsBy, account)
@@ -59,7 +59,7 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 		if err != nil {
 			return err
 		}
-		if mediaType, body, ok := s.mirror.UnstoredManifest(repo, d); ok {
+		if mediaType, body, ok := s.Mirror.UnstoredManifest(repo, d); ok {
 			w.Header().Set("Content-Type", mediaType)
 			return serveBytes(w, r, d, body)
 		}
@@ -84,7 +84,7 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 	case r.Method == http.MethodHead:
 		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}
-	content, _, err := s.blobs.OpenSized(r.Context(), m.Digest, m.Size, s.blobs.Open)
+	content, _, err := s.Blobs.OpenSized(r.Context(), m.Digest, m.Size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
@@ -99,9 +99,9 @@ func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo st
 	isFromMesh := len(oci.Passed(r.Context())) > 0 || strings.HasPrefix(r.UserAgent(), "flotilla/")
 	var warning string
 	if !isFromMesh && oci.AttachedTo(ref.Tag) != "" {
-		d, warning, err = s.mirror.Attachment(r.Context(), repo, ref.Tag)
+		d, warning, err = s.Mirror.Attachment(r.Context(), repo, ref.Tag)
 	} else {
-		d, warning, err = s.mirror.Manifest(r.Context(), repo, ref)
+		d, warning, err = s.Mirror.Manifest(r.Context(), repo, ref)
 	}
 	if warning != "" {
 		addWarningHeader(w, warning)
@@ -182,7 +182,7 @@ func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 // deleteReference deletes a tag, or a manifest with all its tags. The caller must have authorized
 // the request.
 func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference) (everywhere bool, err error) {
-	if err := s.deleter.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r)); err != nil {
+	if err := s.Admin.Deleter.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r)); err != nil {
 		return false, err
 	}
 	previous := s.lookupPreviousTarget(r, repo, ref)
@@ -279,7 +279,7 @@ func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) m
 
 // newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
 // the wrong size.
-func newBodyReader(catalog *metadata.Catalog, blobs fullBlobs, repo string) metadata.BodyReader {
+func newBodyReader(catalog *metadata.Catalog, blobs Blobs, repo string) metadata.BodyReader {
 	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 		stored, err := catalog.ManifestHere(repo, d)
 		if err != nil {

@@ -47,41 +47,57 @@ type Mirror interface {
 	// Open opens a blob that Blob has found. The blob can be read while it is still being
 	// downloaded.
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+
+	// Attachment resolves a signature's tag, and presumes it absent while the upstream fails. It then returns
+	// a warning with the error.
+	Attachment(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
+	// UnstoredManifest supplies a manifest that Manifest has resolved but could not store, as without a quorum.
+	UnstoredManifest(repo string, d digest.Digest) (mediaType string, body []byte, ok bool)
+	// NoteRuntimePull counts a container runtime's request for a manifest as a pull of the image. It must not block.
+	NoteRuntimePull(ctx context.Context, repo string, d digest.Digest)
+	// FindUncached returns which of the images need their upstream for every platform.
+	FindUncached(ctx context.Context, images []ImageID) map[ImageID]bool
+	// OnLoss tells the syncs of repos that these have lost content.
+	OnLoss(ctx context.Context, repos []string) error
+	// ClassifyPattern tells where the repositories of a pattern come from.
+	ClassifyPattern(pattern string) (isMirrored, isSynced bool)
+	// Registries returns the upstreams that have not been removed, sorted by host. It reads only
+	// local state, because every machine of a cluster polls it, also while there is no quorum.
+	Registries() ([]admin.Registry, error)
+	// TakenOverName returns the local name of the repository name of the registry host, if that
+	// registry was taken over. The name may begin with the host, and must if host is empty.
+	TakenOverName(host, name string) (repo string, ok bool)
+	CentreNames() []string
+	HasCentre() (has, isOffline bool)
 }
 
 // noteIfRuntimePull recognizes a container runtime by the ns parameter. Tools that only look at manifests send none.
 func (s *server) noteIfRuntimePull(r *http.Request, repo string, d digest.Digest) {
 	if namespaceParam(r) != "" && s.isMirrored(repo) {
-		s.mirror.NoteRuntimePull(r.Context(), repo, d)
+		s.Mirror.NoteRuntimePull(r.Context(), repo, d)
 	}
 }
 
 // markUncached sets Uncached in the descriptions of mirrored images.
 func (s *server) markUncached(ctx context.Context, infos map[ImageID][]*admin.TagInfo) {
 	mirrored := slices.DeleteFunc(slices.Collect(maps.Keys(infos)), func(image ImageID) bool { return !s.isMirrored(image.Repository) })
-	for image, isUncached := range s.mirror.FindUncached(ctx, mirrored) {
+	for image, isUncached := range s.Mirror.FindUncached(ctx, mirrored) {
 		for _, info := range infos[image] {
 			info.Uncached = isUncached
 		}
 	}
 }
 
-// noMirror is the Mirror of a registry without upstreams.
-type noMirror struct{ Mirror }
-
-// Resolve implements Mirror. It matches nothing, so the other methods are never called.
-func (noMirror) Resolve(string, string) (string, bool) { return "", false }
-
 // isMirrored reports whether an upstream serves repo, which must already be resolved.
 func (s *server) isMirrored(repo string) bool {
-	_, ok := s.mirror.Resolve("", repo)
+	_, ok := s.Mirror.Resolve("", repo)
 	return ok
 }
 
 // needsLinkForPush reports whether repo is a mirrored repository that accepts pushes, and lacks a
 // fresh link to d that a pushed manifest could rely on.
 func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
-	if !s.isMirrored(repo) || s.mirror.Pushes(repo) != nil {
+	if !s.isMirrored(repo) || s.Mirror.Pushes(repo) != nil {
 		return false
 	}
 	link, err := s.Catalog.BlobHere(repo, d)
@@ -91,7 +107,7 @@ func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
 // acceptsTagOn reports whether mirroring lets a client point a tag at the stored manifest d, as the
 // undo of a deletion does. That needs a repository that accepts pushes, and links all blobs of d.
 func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest) bool {
-	return !s.isMirrored(repo) || (s.mirror.Pushes(repo) == nil && len(s.mirror.Missing(ctx, repo, d)) == 0)
+	return !s.isMirrored(repo) || (s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0)
 }
 
 // linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream content. The
@@ -107,7 +123,7 @@ func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest
 		}
 	}
 	for _, child := range m.Children {
-		for _, b := range s.mirror.Missing(r.Context(), repo, child.Digest) {
+		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
 			switch err := s.linkCachedBlob(r, repo, b.Digest); {
 			case errors.Is(err, oci.ErrBlobUnknown):
 				return oci.ErrManifestBlobUnknown.Because("the mesh has the manifest %s of this index, but not its layers: push that image under a tag first", child.Digest)
@@ -126,7 +142,7 @@ func (s *server) linkCachedImages(r *http.Request, images []publishedImage) erro
 		if !s.isMirrored(image.repo) {
 			continue
 		}
-		for _, b := range s.mirror.Missing(r.Context(), image.repo, image.digest) {
+		for _, b := range s.Mirror.Missing(r.Context(), image.repo, image.digest) {
 			if err := s.linkCachedBlob(r, image.repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 				return err
 			}
@@ -140,18 +156,18 @@ func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) e
 	if !s.needsLinkForPush(repo, d) {
 		return nil
 	}
-	return s.copyMirroredBlob(r, repo, repo, d, s.blobs.Open)
+	return s.copyMirroredBlob(r, repo, repo, d, s.Blobs.Open)
 }
 
 // copyMirroredBlob stores a blob of the mirrored repository from as if r had uploaded it to the repository to.
 // open decides whether the upstream may supply the content.
 func (s *server) copyMirroredBlob(r *http.Request, from, to string, d digest.Digest, open openBlobFunc) error {
 	ctx := r.Context()
-	size, err := s.mirror.Blob(ctx, from, d) // the blob must belong to from: knowing a digest grants no access
+	size, err := s.Mirror.Blob(ctx, from, d) // the blob must belong to from: knowing a digest grants no access
 	if err != nil {
 		return err
 	}
-	content, size, err := s.blobs.OpenSized(ctx, d, size, open)
+	content, size, err := s.Blobs.OpenSized(ctx, d, size, open)
 	if err != nil {
 		return err
 	}
@@ -178,7 +194,7 @@ func paginate[T any](all []T, p metadata.Page, key func(T) string) (l metadata.L
 // listMirroredTags returns one page of the tags of a mirrored repository, and passes any warning from the
 // mirror on in a response header.
 func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
-	all, warning, err := s.mirror.Tags(r.Context(), repo)
+	all, warning, err := s.Mirror.Tags(r.Context(), repo)
 	if err != nil {
 		return l, err
 	}
@@ -192,7 +208,7 @@ func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo s
 // and filtered by artifactType unless that is empty. It passes any warning from the mirror on in a response
 // header.
 func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, subject digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
-	list, warning, err := s.mirror.Referrers(r.Context(), repo, subject)
+	list, warning, err := s.Mirror.Referrers(r.Context(), repo, subject)
 	if err != nil {
 		return l, err
 	}
@@ -253,7 +269,7 @@ func (s *server) markSyncsBehind(ctx context.Context, repos ...string) {
 	if !slices.ContainsFunc(repos, s.isMirrored) {
 		return
 	}
-	if err := s.mirror.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
+	if err := s.Mirror.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
 		s.Log.Warn("could not mark the syncs as behind after a deletion", "error", err)
 	}
 }

@@ -32,8 +32,8 @@ func (s *server) storeAndCommit(r *http.Request, steps pushSteps) error {
 func (s *server) storeAndLinkBlob(r *http.Request, repo string, d digest.Digest, size int64, content io.Reader) error {
 	ctx := r.Context()
 	return s.storeAndCommit(r, pushSteps{
-		store:  func() error { return s.blobs.Put(ctx, d, size, content) },
-		renew:  func() error { return s.blobs.Renew(ctx, d) },
+		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
+		renew:  func() error { return s.Blobs.Renew(ctx, d) },
 		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
 	})
 }

@@ -26,7 +26,7 @@ func (s *server) getPushCheck(w http.ResponseWriter, r *http.Request) error {
 	if err := cmp.Or(s.Room(), s.Health.Writable(ctx)); err != nil {
 		check.Unavailable = toClientError(err).Message
 	}
-	quotas, err := s.quotas.QuotasOf(r.Context(), []string{repo})
+	quotas, err := s.Admin.Quotas.QuotasOf(r.Context(), []string{repo})
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (s *server) getPushCheck(w http.ResponseWriter, r *http.Request) error {
 			return err
 		}
 		current, err := s.Catalog.TagHere(repo, tag)
-		if err == nil && s.Admin.DescribeNeeds != nil {
+		if err == nil {
 			check.Needs, err = s.Admin.DescribeNeeds(repo, tag)
 		}
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 // accept pushes, it returns ErrUnavailable instead: an upload would be useless, and the node is more likely
 // to be cut off itself.
 func (s *server) requireLiveCopy(ctx context.Context, d digest.Digest) error {
-	if s.blobs.HasLiveCopy(ctx, d) {
+	if s.Blobs.HasLiveCopy(ctx, d) {
 		return nil
 	}
 	if err := s.Health.Writable(ctx); err != nil {
@@ -25,5 +25,5 @@ func (s *server) requireLiveCopy(ctx context.Context, d digest.Digest) error {
 // isMountUseless reports whether d is linked somewhere, but all its holders are down.
 func (s *server) isMountUseless(ctx context.Context, d digest.Digest) (bool, error) {
 	repos, err := s.Catalog.Linking(d, "", 1)
-	return len(repos) > 0 && !s.blobs.HasLiveCopy(ctx, d), err
+	return len(repos) > 0 && !s.Blobs.HasLiveCopy(ctx, d), err
 }

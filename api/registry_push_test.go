@@ -55,7 +55,7 @@ func TestLateNames(t *testing.T) {
 		}
 		defer store.Close()
 		sleepy := &sleepyStore{Store: store}
-		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Blobs, cfg.Uploads = sleepy, sleepy })
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { useDisk(cfg, sleepy) })
 		collect := func(d digest.Digest) {
 			if gone, err := store.Remove(d, time.Now().Add(time.Hour)); !gone || err != nil {
 				t.Errorf("the collection leaves %s: %v", d, err)

@@ -41,13 +41,13 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 			alg = d.Algorithm() // the client will upload the blob that it tried to mount
 		}
 	}
-	if err := s.quotas.CheckUpload(r.Context(), repo); err != nil {
+	if err := s.Admin.Quotas.CheckUpload(r.Context(), repo); err != nil {
 		return err
 	}
 	if q.Has("digest") && !q.Has("mount") {
 		return s.uploadMonolithicBlob(w, r, repo)
 	}
-	id, err := s.uploads.Start(r.Context(), bindUploadToAccount(r, repo), alg)
+	id, err := s.Uploads.Start(r.Context(), bindUploadToAccount(r, repo), alg)
 	if err != nil {
 		return err
 	}
@@ -94,17 +94,17 @@ const cachedMountTimeout = 20 * time.Second
 // tryMountCachedBlob stores a blob that the mesh has cached for the mirrored repository from, as if r had uploaded
 // it to repo. It downloads nothing from the upstream. After any failure, the client uploads the blob.
 func (s *server) tryMountCachedBlob(r *http.Request, repo, from string, d digest.Digest) bool {
-	from, isMirrored := s.mirror.Resolve("", from)
+	from, isMirrored := s.Mirror.Resolve("", from)
 	if !isMirrored || s.Auth.Allow(requestStateFrom(r).principal, from, auth.Pull) != nil {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), cachedMountTimeout)
 	defer cancel()
 	// HasHere is false for a restricted blob until the upstream has proved that it has the content.
-	if !s.mirror.HasHere(ctx, from, d) || s.quotas.CheckUpload(ctx, repo) != nil {
+	if !s.Mirror.HasHere(ctx, from, d) || s.Admin.Quotas.CheckUpload(ctx, repo) != nil {
 		return false
 	}
-	return s.copyMirroredBlob(r.WithContext(ctx), from, repo, d, s.blobs.Open) == nil
+	return s.copyMirroredBlob(r.WithContext(ctx), from, repo, d, s.Blobs.Open) == nil
 }
 
 // uploadMonolithicBlob stores a blob that is sent whole in a single POST.
@@ -115,8 +115,8 @@ func (s *server) uploadMonolithicBlob(w http.ResponseWriter, r *http.Request, re
 	}
 	body := &countingReader{r: r.Body}
 	err = s.storeAndCommit(r, pushSteps{
-		store: func() error { return s.blobs.Put(r.Context(), d, r.ContentLength, body) },
-		renew: func() error { return s.blobs.Renew(r.Context(), d) },
+		store: func() error { return s.Blobs.Put(r.Context(), d, r.ContentLength, body) },
+		renew: func() error { return s.Blobs.Renew(r.Context(), d) },
 		commit: func(placed time.Time) error {
 			size := r.ContentLength
 			if size < 0 {
@@ -125,9 +125,9 @@ func (s *server) uploadMonolithicBlob(w http.ResponseWriter, r *http.Request, re
 			return s.Catalog.LinkBlob(r.Context(), repo, d, size, placed)
 		},
 	})
-	if s.canMoveUploads && errors.Is(err, oci.ErrDiskFull) && body.n == 0 && r.ContentLength > 0 {
+	if errors.Is(err, oci.ErrDiskFull) && body.n == 0 && r.ContentLength > 0 {
 		u := oci.Upload{Repo: bindUploadToAccount(r, repo)} // a session can move to a node that has room
-		if u.ID, err = s.uploads.Start(r.Context(), u.Repo, d.Algorithm()); err == nil {
+		if u.ID, err = s.Uploads.Start(r.Context(), u.Repo, d.Algorithm()); err == nil {
 			return s.commitUpload(w, r, u, 0, body, d)
 		}
 	}
@@ -149,7 +149,7 @@ func (s *server) appendUpload(w http.ResponseWriter, r *http.Request) error {
 	if err == nil {
 		var size int64
 		u = s.moveUploadHereIfLarge(r, u, off)
-		if size, err = s.uploads.Append(contextWithChunkLength(r), u, off, body); err == nil {
+		if size, err = s.Uploads.Append(contextWithChunkLength(r), u, off, body); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 			w.WriteHeader(http.StatusAccepted)
 			return nil
@@ -182,13 +182,13 @@ func (s *server) commitUpload(w http.ResponseWriter, r *http.Request, u oci.Uplo
 	size := int64(0)
 	err := s.storeAndCommit(r, pushSteps{
 		store: func() (err error) {
-			if size, err = s.uploads.Finish(contextWithChunkLength(r), u, off, body, d); err != nil {
+			if size, err = s.Uploads.Finish(contextWithChunkLength(r), u, off, body, d); err != nil {
 				return s.addRangeIfOutOfOrder(w, r, u, err)
 			}
 			return nil
 		},
 		renew: func() error {
-			_, err := s.uploads.Finish(r.Context(), u, -1, http.NoBody, d)
+			_, err := s.Uploads.Finish(r.Context(), u, -1, http.NoBody, d)
 			return err
 		},
 		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(r.Context(), repo, d, size, placed) },
@@ -210,7 +210,7 @@ func (s *server) moveUploadHereIfLarge(r *http.Request, u oci.Upload, off int64)
 	if off > 0 || (r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize) {
 		return u
 	}
-	return s.uploads.AdoptUpload(contextWithChunkLength(r), u)
+	return s.Uploads.AdoptUpload(contextWithChunkLength(r), u)
 }
 
 // getUpload handles GET of an upload (end-13), and reports how many bytes were received.
@@ -219,7 +219,7 @@ func (s *server) getUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	size, err := s.uploads.Size(r.Context(), u)
+	size, err := s.Uploads.Size(r.Context(), u)
 	if err != nil {
 		return err
 	}
@@ -234,7 +234,7 @@ func (s *server) cancelUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if err := s.uploads.Cancel(r.Context(), u); err != nil {
+	if err := s.Uploads.Cancel(r.Context(), u); err != nil {
 		return err
 	}
 	w.WriteHeader(http.StatusNoContent)
@@ -245,7 +245,7 @@ func (s *server) cancelUpload(w http.ResponseWriter, r *http.Request) error {
 // knows where to resume. It returns err unchanged.
 func (s *server) addRangeIfOutOfOrder(w http.ResponseWriter, r *http.Request, u oci.Upload, err error) error {
 	if errors.Is(err, oci.ErrUploadOutOfOrder) {
-		if size, err := s.uploads.Size(r.Context(), u); err == nil {
+		if size, err := s.Uploads.Size(r.Context(), u); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 		}
 	}

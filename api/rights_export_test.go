@@ -45,10 +45,7 @@ type Admission struct {
 
 // CheckAccess passes r, for the repository app, through the middleware of that name.
 func CheckAccess(cfg Config, middleware string, w http.ResponseWriter, r *http.Request) Admission {
-	if cfg.Mirror == nil {
-		cfg.Mirror = noMirror{}
-	}
-	s := &server{Config: cfg, dependencies: resolveDependencies(cfg)}
+	s := &server{Config: cfg}
 	ctx, state := withRequestState(r.Context())
 	state.isPage = middleware == "session" || middleware == "page"
 	state.isOpenToSites = middleware == "site"

@@ -25,6 +25,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -218,7 +219,6 @@ func (m *rightsMesh) startHandlers() {
 	fakes := rightsFakes{}
 	cfg.Fleet = fakeRightsFleet{}
 	cfg.Mirror = fakeRightsMirror{}
-	cfg.Admin.Tags = m.catalog
 	cfg.Admin.Deleter = fakes
 	cfg.Admin.Undeleter = fakes
 	cfg.Admin.Releases = fakes
@@ -476,10 +476,11 @@ func (plainSealer) Unseal(_ string, sealed []byte) (string, bool, error) {
 
 // rightsFakes answer with what only some senders may see, or with the rights that the handler has passed to them.
 type rightsFakes struct {
-	api.Releases
-	api.Quotas
-	api.Findings
-	api.Machines
+	apitest.Deleter
+	apitest.Releases
+	apitest.Quotas
+	apitest.Findings
+	apitest.Machines
 }
 
 func listTrue(facts map[string]bool) (names []string) {
@@ -493,6 +494,10 @@ func listTrue(facts map[string]bool) (names []string) {
 
 func (rightsFakes) Delete(context.Context, admin.DeletionRequest) (admin.Deletion, error) {
 	return admin.Deletion{}, nil
+}
+
+func (f rightsFakes) DeleteAsAdmin(ctx context.Context, r admin.DeletionRequest) (admin.Deletion, error) {
+	return f.Delete(ctx, r)
 }
 
 func (rightsFakes) PlanUndelete(_ context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error) {
@@ -548,7 +553,7 @@ func (rightsFakes) forecast(context.Context, admin.ForecastQuery) (admin.Forecas
 	return admin.Forecast{Groups: []admin.ForecastGroup{{Names: []string{"named-site"}, Have: []admin.ForecastImage{{Name: "app:earlier"}}}}}, nil
 }
 
-type fakeRightsFleet struct{ api.Fleet }
+type fakeRightsFleet struct{ apitest.Fleet }
 
 func (fakeRightsFleet) CountSites() int { return 0 }
 
@@ -571,7 +576,7 @@ func (fakeRightsFleet) LocateImage(context.Context, string, oci.Reference, admin
 }
 
 // fakeRightsMirror has the repository mirrored, which is also called short.
-type fakeRightsMirror struct{ api.BasicMirror }
+type fakeRightsMirror struct{ apitest.Mirror }
 
 func (fakeRightsMirror) Resolve(_, name string) (string, bool) {
 	return "mirrored", name == "mirrored" || name == "short"

@@ -387,7 +387,7 @@ func TestLimits(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { store.Close() })
-			return newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Blobs, cfg.Uploads = store, store })
+			return newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { useDisk(cfg, store) })
 		}
 		full := with(disk.Config{Reserve: math.MaxInt64})
 		full.do(t, "POST", "/v2/r/blobs/uploads/?digest="+digest.FromString("x").String(), nil, "x").refused(t, 507, "DENIED")
@@ -421,9 +421,34 @@ func TestNoProof(t *testing.T) {
 
 func TestNewRefusesAnIncompleteConfig(t *testing.T) {
 	t.Parallel()
-	if h, err := api.New(api.Config{}); err == nil {
-		t.Errorf("got %v", h)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, nil)
+		for want, remove := range map[string]func(*api.Config){
+			"Mirror":         func(cfg *api.Config) { cfg.Mirror = nil },
+			"Catalog":        func(cfg *api.Config) { cfg.Catalog = nil },
+			"OnPull":         func(cfg *api.Config) { cfg.OnPull = nil },
+			"Admin.Syncer":   func(cfg *api.Config) { cfg.Admin.Syncer = nil },
+			"Admin.Sections": func(cfg *api.Config) { cfg.Admin.Sections = nil },
+			"Fleet, Admin.Forecast": func(cfg *api.Config) {
+				cfg.Fleet = nil
+				cfg.Admin.Forecast = nil
+			},
+		} {
+			cfg := n.cfg
+			remove(&cfg)
+			if _, err := api.New(cfg); err == nil || err.Error() != "api: Config lacks "+want {
+				t.Errorf("a Config without %s: got %v, want an error that names it", want, err)
+			}
+		}
+
+		cfg := n.cfg
+		cfg.Web = nil
+		cfg.Metrics = nil
+		cfg.Audit = nil
+		if _, err := api.New(cfg); err != nil {
+			t.Errorf("a Config without its optional parts: got %v, want a handler", err)
+		}
+	})
 }
 
 // TestRawRequests: what no client library would send.

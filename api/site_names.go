@@ -27,7 +27,7 @@ func (s *server) checkSitePattern(r *http.Request, pattern string) error {
 		return nil
 	}
 
-	list, err := s.fleet.ListPins(r.Context())
+	list, err := s.Fleet.ListPins(r.Context())
 	if err != nil {
 		return err
 	}

@@ -26,13 +26,19 @@ import (
 type SiteServer interface {
 	// Enrol registers a site's secret, if its token allows that.
 	Enrol(ctx context.Context, request sitelist.EnrolRequest) (sitelist.EnrolResponse, error)
-	// AwaitList returns the site's list, or its difference from the list have, as JSON in gzip. It
-	// returns nil if the list's hash is still have after wait.
-	AwaitList(ctx context.Context, site, have string, wait time.Duration) ([]byte, error)
+	// AwaitListOrDirectives returns the site's list, or its difference from the list have, as JSON in gzip. It
+	// returns nil if, after wait, the hashes of the list and of the directives are still those of the site.
+	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
 	// RecordReport takes a valid report.
 	RecordReport(site string, report sitelist.Report) error
 	// WatchSite returns a channel that is closed when the site is changed or removed.
 	WatchSite(site string) <-chan struct{}
+	// WantsUse reports whether a site should send the images of a Use that RecordReport has taken.
+	WantsUse(use sitelist.Use) bool
+	// WantsCost reports whether a site should send the Cost that its last report names.
+	WantsCost(site string) bool
+	// WantsRuns reports whether a site should send the Runs that its last report names.
+	WantsRuns(site string) bool
 }
 
 // These are the names of the routes that sites call. A request of SiteListRoute is meant to take long,
@@ -100,20 +106,10 @@ func isOpenToSites(route, path string) bool {
 	return false
 }
 
-// requireFleet refuses requests about sites if Config.Fleet is not set.
-func (s *server) requireFleet(h handler) handler {
-	if s.Fleet != nil {
-		return h
-	}
-	return func(http.ResponseWriter, *http.Request) error {
-		return oci.ErrUnsupported.Because("this node serves no sites")
-	}
-}
-
 // requireSite allows only enrolled sites. It passes h the site name from the credential, so a request cannot
 // act for another site.
 func (s *server) requireSite(h func(w http.ResponseWriter, r *http.Request, site string) error) handler {
-	return s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
+	return func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
 		if !auth.ShowsCredentials(r) { // a site asks who answers at a new URL before it sends its secret there
 			w.Header().Set("Flotilla-Mesh-Id", s.Catalog.Cluster().ID)
@@ -132,7 +128,7 @@ func (s *server) requireSite(h func(w http.ResponseWriter, r *http.Request, site
 			return s.addAuthChallenge(w, r, oci.ErrUnauthorized.Because("this request needs a site's credential"))
 		}
 		return oci.ErrDenied.Because("%s is not a site", state.accountName)
-	})
+	}
 }
 
 // enrolSite handles POST of sitelist.EnrolPath. The token in the body is the only credential.
@@ -154,7 +150,7 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 	if s.Auth.Open() {
 		return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
 	}
-	response, err := s.fleet.Enrol(r.Context(), request)
+	response, err := s.Fleet.Enrol(r.Context(), request)
 	if err != nil {
 		return err
 	}
@@ -184,7 +180,7 @@ func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site strin
 	}
 	defer s.sitePolls.release(site)
 	disableKeepAlive(r.Context())
-	compressed, err := s.fleet.AwaitListOrDirectives(r.Context(), site, have, directives, min(wait, sitelist.MaxWait))
+	compressed, err := s.Fleet.AwaitListOrDirectives(r.Context(), site, have, directives, min(wait, sitelist.MaxWait))
 	if err := cmp.Or(s.Auth.Enter(requestStateFrom(r).principal), err); err != nil { // the site may have been revoked meanwhile
 		return s.addAuthChallenge(w, r, err)
 	}
@@ -233,13 +229,13 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	if err := s.Auth.Enter(requestStateFrom(r).principal); err != nil { // the body may have taken a while
 		return s.addAuthChallenge(w, r, err)
 	}
-	if err := s.fleet.RecordReport(site, report.Trim()); err != nil {
+	if err := s.Fleet.RecordReport(site, report.Trim()); err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
 	response := sitelist.ReportResponse{
-		WantsUse:  s.fleet.WantsUse(report.Use),
-		WantsCost: s.fleet.WantsCost(site),
-		WantsRuns: s.fleet.WantsRuns(site),
+		WantsUse:  s.Fleet.WantsUse(report.Use),
+		WantsCost: s.Fleet.WantsCost(site),
+		WantsRuns: s.Fleet.WantsRuns(site),
 	}
 	if response != (sitelist.ReportResponse{}) {
 		return writeJSON(w, http.StatusOK, response)
@@ -254,7 +250,7 @@ func (s *server) limitAndRecheckSiteDownload(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		principal, repo := requestStateFrom(r).principal, mux.Vars(r)["name"]
 		site, isSite := principal.SiteName()
-		if !isSite || s.Fleet == nil || r.Method != http.MethodGet {
+		if !isSite || r.Method != http.MethodGet {
 			return h(w, r)
 		}
 		if err := s.siteDownloads.acquire(site, "downloads"); err != nil {
@@ -266,7 +262,7 @@ func (s *server) limitAndRecheckSiteDownload(h handler) handler {
 		go func() {
 			defer close(watcherDone)
 			for ctx.Err() == nil {
-				changed := s.fleet.WatchSite(site)
+				changed := s.Fleet.WatchSite(site)
 				if s.Auth.Allow(principal, repo, auth.Pull) != nil {
 					if writer, ok := w.(*deadlineWriter); ok {
 						writer.abort()

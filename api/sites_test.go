@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -118,24 +117,6 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 		for range 33 { // one more than a site may have at once
 			ask(h, "GET", path, site, "").want(t, 200, nil)
 		}
-	})
-}
-
-func TestASiteDownloadsFromANodeWithoutAFleet(t *testing.T) {
-	t.Parallel()
-	simnet.RunSimulated(t, func(t *testing.T) {
-		n, _ := guarded(t)
-		_, layer := n.stock(t, "app", "v1")
-		cfg, site := n.admitSite(t, new(atomic.Bool))
-		blobs := heldBlobs{Blobs: cfg.Blobs, release: make(chan struct{})}
-		cfg.Blobs = blobs
-		h, err := api.New(cfg)
-		requireSuccess(t, err)
-
-		// The download lasts long enough for a watcher to start.
-		time.AfterFunc(time.Millisecond, func() { close(blobs.release) })
-
-		ask(h, "GET", "/v2/app/blobs/"+layer.String(), site, "").want(t, 200, nil)
 	})
 }
 

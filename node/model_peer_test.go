@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/lock"
@@ -144,25 +145,16 @@ func (p *modelPeer) serve(ready chan http.Handler) {
 	if err != nil {
 		p.m.t.Fatal(err)
 	}
-	p.public, err = api.New(api.Config{
-		Node: p.id, Blobs: slow, Uploads: slow, Catalog: p.catalog, Health: p, Room: p.store.Full, Auth: open,
-		Status:  func(context.Context, bool) any { return nil },
-		Where:   new(Node).Where, // which nobody asks
-		Admin:   api.Admin{Check: func(string) error { return errors.New("nobody") }, Members: nobody{}, Collector: nobody{}, Archive: nobody{}, Checker: nobody{}, Pinner: nobody{}},
-		Metrics: http.NotFoundHandler(), Observe: func(api.Served) {}, Log: slog.New(slog.DiscardHandler),
-	})
+	cfg := apitest.NewConfig(p.store, p.catalog, open)
+	cfg.Node = p.id
+	cfg.Blobs = slow
+	cfg.Uploads = slow
+	cfg.Health = p
+	cfg.Room = p.store.Full
+	p.public, err = api.New(cfg)
 	if err != nil {
 		p.m.t.Fatal(err)
 	}
-}
-
-// nobody fills the places of the API that the model does not use.
-type nobody struct {
-	api.Members
-	api.Collector
-	api.Archive
-	api.Checker
-	api.Pinner
 }
 
 func (p *modelPeer) Ready() error                       { return p.catalog.Ready() }

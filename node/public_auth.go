@@ -61,7 +61,6 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Certificates: n.cfg.TLSClientCA != "",
 		PublicURL:    n.cfg.PublicURL,
 		LookupSite:   n.fleet.LookupSite,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		LogTime:      n.catalog.LogTime,
 		ExpiryMark:   n.loadAccountExpiryMark(),
 		Log:          n.log,
@@ -78,7 +77,6 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 			return append(ofSites, ofWebhooks...), cmp.Or(sitesErr, webhooksErr)
 		},
 		ListUnconfirmed: func(ctx context.Context) []string { return n.confirmations.ListUnconfirmed(ctx, n.catalog.Applied()) },
-		AllServeV2Token: n.members.AllServeV2Token,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,

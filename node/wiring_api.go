@@ -7,11 +7,14 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 func (n *Node) servePublic(audit *slog.Logger) error {
 	deleter := n.newDeleter()
+	upstreams := mirrorAdmin{Mirror: n.mirror, node: n}
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -20,18 +23,25 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		Health:  n,
 		Room:    n.checkDisk,
 		Status:  func(ctx context.Context, digests bool) any { return n.statusForClient(ctx, digests) },
-		Where:   n.prefetch.Where,
 		Sites:   n.prefetch,
 		Web:     n.webMeshProvider(),
 		Latest:  n.prefetch.Holdings,
 		Admin: api.Admin{
-			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
-			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
+			Check:          func(token string) error { return n.trust.CheckToken(token, time.Now()) },
+			Members:        n,
+			Collector:      n,
+			Archive:        n.archiver,
+			Checker:        n,
+			Pinner:         n.prefetch,
+			UpstreamKeeper: upstreams,
+			Syncer:         upstreams,
+			Dropper:        n,
+			Tuner:          n,
+
 			ZoneTuner: n.catalog,
 			Broken:    n.newBrokenImageService(),
 			Bundles:   n.bundles,
 			Switch:    n.mirror,
-			Tags:      n.catalog,
 			Deleter:   deleter,
 			Undeleter: deleter,
 			Explainer: n.retention,
@@ -50,9 +60,11 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Failover:  n.failover,
 			Sections:  n.featureSections(),
 
-			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
-			DescribeNeeds: n.verifier.DescribeNeeds,
-			IsTagOmitted:  n.siteLists.IsTagOmitted,
+			MirrorEditor:     n.mirror,
+			WebhookEditor:    n.webhooks,
+			WriteDiagnostics: n.diagnostics.WriteArchive,
+			DescribeNeeds:    n.verifier.DescribeNeeds,
+			IsTagOmitted:     n.siteLists.IsTagOmitted,
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,
@@ -88,4 +100,31 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	n.attachToPublicPort(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))))
 	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
 	return nil
+}
+
+// mirrorAdmin gives the admin API the upstreams and syncs of the mirror. Its reports come from the node, because
+// the mirror knows members only by their IDs.
+type mirrorAdmin struct {
+	*mirror.Mirror
+	node *Node
+}
+
+// Upstreams implements api.UpstreamKeeper.
+func (m mirrorAdmin) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) {
+	return m.node.Upstreams(ctx)
+}
+
+// AddUpstream implements api.UpstreamKeeper.
+func (m mirrorAdmin) AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
+	return m.Add(ctx, actor, u)
+}
+
+// RemoveUpstream implements api.UpstreamKeeper.
+func (m mirrorAdmin) RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error) {
+	return m.Remove(ctx, actor, host)
+}
+
+// SyncStatus implements api.Syncer.
+func (m mirrorAdmin) SyncStatus(ctx context.Context) (admin.SyncsStatus, error) {
+	return m.node.SyncStatus(ctx)
 }

@@ -164,7 +164,7 @@ func checkNewBlock(in admin.NewBlockedName) error {
 func (m Manager) Block(ctx context.Context, in admin.NewBlockedName, dryRun bool) (out admin.NameBlocked, err error) {
 	a := m.authority
 	name := toLowerASCII(in.Name)
-	if err := cmp.Or(m.AllowTeam(Admin, ""), checkNewBlock(in), a.checkLevel(admin.LevelLifecycle, "user block")); err != nil {
+	if err := cmp.Or(m.AllowTeam(Admin, ""), checkNewBlock(in)); err != nil {
 		return out, err
 	}
 	result, err := a.updatePlan(ctx, m.actorName(), func(p *settings.Plan, s *snapshot) (err error) {

@@ -88,7 +88,6 @@ func TestBlockOutlastsAccountAndDocuments(t *testing.T) {
 func TestBlockRefusals(t *testing.T) {
 	n, ann := houseWithShop(t)
 	operator := n.OperatorManager()
-	mixed := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 7 } })
 	for what, row := range map[string]struct {
 		m    auth.Manager
 		in   admin.NewBlockedName
@@ -98,7 +97,6 @@ func TestBlockRefusals(t *testing.T) {
 		"a pattern":              {operator, admin.NewBlockedName{Name: "*"}, oci.ErrUnsupported},
 		"anonymous clients":      {operator, admin.NewBlockedName{Name: "Anonymous"}, oci.ErrUnsupported},
 		"a reason of two lines":  {operator, admin.NewBlockedName{Name: "bob", Reason: "a\nb"}, oci.ErrUnsupported},
-		"beside a released node": {mixed.OperatorManager(), admin.NewBlockedName{Name: "bob"}, oci.ErrUnsupported},
 		"the last administrator": {operator, admin.NewBlockedName{Name: "Root"}, oci.ErrConflict},
 	} {
 		_, err := row.m.Block(t.Context(), row.in, false)
@@ -167,7 +165,7 @@ func TestRemovalEndsCertificateAndHiddenHtpasswdLine(t *testing.T) {
 	n := newNodeWithAllLogins(t, "ann")
 	furnish(t, n)
 	n.apply(t, `rules: [{who: ["group:temps"], repositories: ["hr/**"], allow: []}, {who: ["*"], repositories: ["**"], allow: [pull]}]`)
-	_, err := n.SetGroups(t.Context(), "test", "ann", []string{"temps"})
+	_, err := n.OperatorManager().SetGroups(t.Context(), "ann", []string{"temps"})
 	wantErr(t, "joining", err, nil)
 	_, err = n.RemoveAccount(t.Context(), "test", "ann", false)
 	wantErr(t, "remove", err, nil)

@@ -79,15 +79,11 @@ func (o omittedGroups) toSet() map[groupFingerprint]bool {
 func (a *Authority) selectGroups(sent []string) (kept []string, omitted omittedGroups, err error) {
 	// No rule can name a group with an invalid name, so dropping it changes no decision.
 	rest := slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(sent))), func(group string) bool { return checkGroupName(group) != nil })
-	limit := maxGroups
-	if a.hasLevel(admin.LevelLifecycle) {
-		limit = maxProviderGroups
-	}
 	switch {
 	case len(rest) <= maxGroups:
 		return rest, nil, nil
-	case len(rest) > limit:
-		return nil, nil, oci.ErrDenied.Because("you are in %d groups, but an account can have at most %d; the identity provider must send only those of this application", len(rest), limit)
+	case len(rest) > maxProviderGroups:
+		return nil, nil, oci.ErrDenied.Because("you are in %d groups, but an account can have at most %d; the identity provider must send only those of this application", len(rest), maxProviderGroups)
 	}
 	s, err := a.currentSnapshot()
 	if err != nil {
@@ -132,15 +128,8 @@ func (s *snapshot) listNamedGroups() (groups []string) {
 	return groups
 }
 
-// SetGroups replaces the groups of a user or robot. Its tokens and sessions stay valid, and get the
+// setGroups replaces the groups of a user or robot. Its tokens and sessions stay valid, and get the
 // new rights at once. A team's robot has no groups, because they would take it outside its folder.
-//
-// Deprecated: use the method of OperatorManager, which also returns warnings.
-func (a *Authority) SetGroups(ctx context.Context, actor, name string, groups []string) (everywhere bool, err error) {
-	result, err := a.setGroups(ctx, actor, name, groups)
-	return result.Everywhere, err
-}
-
 func (a *Authority) setGroups(ctx context.Context, actor, name string, groups []string) (_ settings.Result, err error) {
 	if groups, err = normalizeGroups(groups); err != nil {
 		return settings.Result{}, err
@@ -159,9 +148,6 @@ func (a *Authority) setGroups(ctx context.Context, actor, name string, groups []
 		}
 		rec := acc.recordKeepingTokens()
 		rec.Groups = groups
-		if err := a.checkRecordLevel(name, &rec); err != nil {
-			return err
-		}
 		s.warnOfLiftedRestriction(p, name, rec)
 		return stageAccount(p, name, acc, s.rosterRevision, rec)
 	})

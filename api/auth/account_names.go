@@ -74,12 +74,6 @@ func isEmailName(name string) bool {
 // IsAddressSymbol reports whether r can be in the name of an account, but only if that is an e-mail address.
 func IsAddressSymbol(r rune) bool { return r == '@' || strings.ContainsRune(addressSymbols, r) }
 
-// isExtendedAddress reports whether name is an e-mail address that nodes below admin.LevelLifecycle do not
-// accept for an account.
-func isExtendedAddress(name string) bool {
-	return isEmailName(name) && (!isHtpasswdName(name) || strings.Contains(name, "$"))
-}
-
 // toLowerASCII converts only ASCII letters to lower case. Unicode case mapping would turn the Kelvin sign
 // into k, and could thus turn one person's e-mail address into another's.
 func toLowerASCII(name string) string {

@@ -40,7 +40,10 @@ func TestGroupsAndNamePatternsInRules(t *testing.T) {
 	wantErr(t, "a prefix", n.may(basic("ann", annPassword), "by-name", auth.Pull), nil)
 	wantErr(t, "another name", n.may(basic("bob", bobPassword), "by-name", auth.Pull), oci.ErrDenied)
 
-	setGroups := func(groups ...string) error { _, err := n.SetGroups(ctxOf(t), "test", "bob", groups); return err }
+	setGroups := func(groups ...string) error {
+		_, err := n.OperatorManager().SetGroups(ctxOf(t), "bob", groups)
+		return err
+	}
 	wantErr(t, "join", setGroups("CN=Shop, OU=Teams", "other"), nil)
 	token := n.token(t, "bob", bobPassword, "repository:by-group:pull")
 	wantErr(t, "a member", n.may(bearer(token), "by-group", auth.Pull), nil)

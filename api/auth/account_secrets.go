@@ -68,8 +68,7 @@ func highestSecretCost(secrets []secretRecord) (highest int, err error) {
 	return highest, nil
 }
 
-// recordKeepingTokens returns a copy of the stored record. Storing it keeps tokens and sessions valid,
-// and needs admin.LevelZones.
+// recordKeepingTokens returns a copy of the stored record. Storing it keeps tokens and sessions valid.
 func (acc *account) recordKeepingTokens() accountRecord {
 	rec := acc.record
 	rec.Generation, rec.Secrets = acc.generation, slices.Clone(rec.Secrets)

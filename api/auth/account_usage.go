@@ -117,12 +117,9 @@ func (a *Authority) loadLastUse(s *snapshot) (map[string]usageDay, error) {
 }
 
 // SaveLastUse stores the uses that this node has seen, and drops those of removed accounts. Call it
-// periodically. It contacts no other node unless there is something to store. After an error, and
-// while an older node is a member, the uses stay in memory for the next call.
+// periodically. It contacts no other node unless there is something to store. After an error,
+// the uses stay in memory for the next call.
 func (a *Authority) SaveLastUse(ctx context.Context) error {
-	if a.checkIdentityLevel("the day of last use") != nil {
-		return nil
-	}
 	unsaved := a.usage.copyUnsaved()
 	changed, err := a.mergeLastUse(a.settings, unsaved)
 	if err == nil && len(changed) > 0 {

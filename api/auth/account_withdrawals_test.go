@@ -107,7 +107,6 @@ func TestNewRoleEndsTheTokensOfAnOldSecret(t *testing.T) {
 
 func TestBlockIsStoredOnceAndNeverInADryRun(t *testing.T) {
 	n := newNode(t, house(t).agreed, morning(), func(cfg *auth.Config) {
-		cfg.FeatureLevel = func() uint32 { return admin.LevelLifecycle }
 		cfg.ListUnconfirmed = func(context.Context) []string { return []string{"far"} }
 	})
 	operator := n.OperatorManager()

@@ -28,14 +28,13 @@ type accountRecord struct {
 	Made    time.Time         `json:"made"`
 	Expires time.Time         `json:"expires,omitzero"`
 
-	// The remaining fields need admin.LevelZones; see checkRecordLevel.
 	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
 	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
 	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.
 	Generation string      `json:"generation,omitempty"`
 	SSO        ssoIdentity `json:"sso,omitzero"` // set for an admin.SSOAccount, which has no Hash
 
-	OmittedGroups omittedGroups `json:"omittedGroups,omitempty"` // needs admin.LevelLifecycle; see selectGroups
+	OmittedGroups omittedGroups `json:"omittedGroups,omitempty"` // see selectGroups
 }
 
 // account is a parsed account, ready for password checks.
@@ -165,7 +164,7 @@ func generateRobotSecret() string {
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
-	if err := cmp.Or(checkNameForKind(name, rec.Kind), a.checkRecordLevel(name, &rec)); err != nil {
+	if err := checkNameForKind(name, rec.Kind); err != nil {
 		return admin.Account{}, false, err
 	}
 	if !rec.Expires.IsZero() {
@@ -268,9 +267,6 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		}
 		rec = accountRecord{Kind: kind, Admin: acc.isAdmin, Hash: hash, Made: now, Expires: expires.UTC(), Groups: acc.groups}
 		if rec.Secrets, err = secretsAfterRotation(name, acc, in.KeepOld, now); err != nil {
-			return err
-		}
-		if err := a.checkRecordLevel(name, &rec); err != nil {
 			return err
 		}
 		changes, err := replaceRecord(name, acc, rec)

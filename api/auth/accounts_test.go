@@ -70,13 +70,14 @@ func TestRobots(t *testing.T) {
 	if _, err := n.SetPassword(ctxOf(t), "test", "ci", annPassword); !errors.Is(err, oci.ErrNotFound) {
 		t.Errorf("a password for a robot: %v", err)
 	}
-	if _, _, err := n.RotateRobot(ctxOf(t), "test", "ann"); !errors.Is(err, oci.ErrNotFound) {
+	if _, err := n.Rotate(ctxOf(t), "test", "ann", admin.NewSecret{}); !errors.Is(err, oci.ErrNotFound) {
 		t.Errorf("a secret for a user: %v", err)
 	}
-	rotated, _, err := n.RotateRobot(ctxOf(t), "test", "ci")
+	made, err := n.Rotate(ctxOf(t), "test", "ci", admin.NewSecret{})
 	if err != nil {
 		t.Fatal(err)
 	}
+	rotated := made.Secret
 	wantErr(t, "the secret before", pull(secret), oci.ErrUnauthorized)
 	wantErr(t, "the secret after", pull(rotated), nil)
 	token := n.token(t, "ci", rotated, "repository:shared/x:pull")

@@ -59,11 +59,6 @@ type Config struct {
 	PatternResolver func(from settings.Reader) (settings.PatternResolver, error)
 	// LookupSite returns an enrolled site from this node's replica. It is optional, and must be cheap.
 	LookupSite func(name string) (site Site, ok bool, err error)
-	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
-	FeatureLevel func() uint32
-	// AllServeV2Token reports whether every member serves /v2/token. Only then do challenges name that path,
-	// because a load balancer may send the login to any member. Nil means false.
-	AllServeV2Token func() bool
 	// RequestKeys has the leader call RefreshIssuerKeys, and returns when that has. If it is nil, this
 	// node fetches the keys.
 	RequestKeys func(ctx context.Context, issuer string) error
@@ -100,8 +95,6 @@ type Authority struct {
 	newResolver        func(settings.Reader) (settings.PatternResolver, error) // may be nil
 	takenOverName      func(host, name string) (repo string, ok bool)          // may be nil
 	lookupSite         func(name string) (Site, bool, error)                   // may be nil
-	featureLevel       func() uint32                                           // may be nil
-	allServeV2Token    func() bool                                             // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -171,7 +164,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
-		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin, featureLevel: cfg.FeatureLevel,
+		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
 		takenOverName: cfg.TakenOverName, newResolver: cfg.PatternResolver, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),
@@ -181,7 +174,6 @@ func New(cfg Config) (*Authority, error) {
 
 		listGrants:      cfg.ListGrants,
 		listUnconfirmed: cfg.ListUnconfirmed,
-		allServeV2Token: cfg.AllServeV2Token,
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 

@@ -8,10 +8,8 @@ import (
 	"strings"
 )
 
-// TokenPath is the path at which nodes of all releases serve the token endpoint.
-const TokenPath = "/token"
-
-// v2TokenPath is the token endpoint for clients behind a proxy that passes only the registry API.
+// v2TokenPath is the token endpoint that challenges name, because a proxy may pass only the registry API.
+// Nodes also serve it at /token.
 const v2TokenPath = "/v2/token"
 
 // serviceName is the service parameter of challenges. It is the same in every mesh, because tokens
@@ -36,11 +34,7 @@ func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) strin
 	if origin == "" {
 		return basicChallenge
 	}
-	path := TokenPath
-	if a.allServeV2Token != nil && a.allServeV2Token() {
-		path = v2TokenPath
-	}
-	return formatBearerChallenge(origin+path, a.serviceFor(r), scopes) + bearerErrorParam(r, why)
+	return formatBearerChallenge(origin+v2TokenPath, a.serviceFor(r), scopes) + bearerErrorParam(r, why)
 }
 
 // formatBearerChallenge requires a realm and a service that need no escapes.

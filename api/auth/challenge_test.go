@@ -24,14 +24,14 @@ func TestChallenge(t *testing.T) {
 		scopes []auth.Scope
 		want   string
 	}{
-		"plain":                {n, "localhost:5000", false, "", nil, `Bearer realm="http://localhost:5000/token",service="flotilla"`},
-		"TLS":                  {n, "Registry.example", true, "", nil, `Bearer realm="https://Registry.example/token",service="flotilla"`},
-		"IPv6":                 {n, "[::1]:5000", false, "", nil, `Bearer realm="http://[::1]:5000/token",service="flotilla"`},
-		"configured":           {public, "evil.example", false, "", nil, `Bearer realm="https://registry.example/token",service="flotilla"`},
-		"scopes":               {n, "h", false, "", []auth.Scope{{"a/b", auth.Pull | auth.Push}, {"c", auth.List}, {"", auth.List}}, `Bearer realm="http://h/token",service="flotilla",scope="repository:a/b:pull,push repository:c:pull registry:catalog:*"`},
-		"a scope to inject by": {n, "h", false, "", []auth.Scope{{`a",realm="x`, auth.Pull}, {"a b", auth.Pull}, {"ok", auth.Admin}}, `Bearer realm="http://h/token",service="flotilla"`},
-		"a good token":         {n, "h", false, token, nil, `Bearer realm="http://h/token",service="flotilla",error="insufficient_scope"`},
-		"a bad token":          {n, "h", false, "x", nil, `Bearer realm="http://h/token",service="flotilla",error="invalid_token"`},
+		"plain":                {n, "localhost:5000", false, "", nil, `Bearer realm="http://localhost:5000/v2/token",service="flotilla"`},
+		"TLS":                  {n, "Registry.example", true, "", nil, `Bearer realm="https://Registry.example/v2/token",service="flotilla"`},
+		"IPv6":                 {n, "[::1]:5000", false, "", nil, `Bearer realm="http://[::1]:5000/v2/token",service="flotilla"`},
+		"configured":           {public, "evil.example", false, "", nil, `Bearer realm="https://registry.example/v2/token",service="flotilla"`},
+		"scopes":               {n, "h", false, "", []auth.Scope{{"a/b", auth.Pull | auth.Push}, {"c", auth.List}, {"", auth.List}}, `Bearer realm="http://h/v2/token",service="flotilla",scope="repository:a/b:pull,push repository:c:pull registry:catalog:*"`},
+		"a scope to inject by": {n, "h", false, "", []auth.Scope{{`a",realm="x`, auth.Pull}, {"a b", auth.Pull}, {"ok", auth.Admin}}, `Bearer realm="http://h/v2/token",service="flotilla"`},
+		"a good token":         {n, "h", false, token, nil, `Bearer realm="http://h/v2/token",service="flotilla",error="insufficient_scope"`},
+		"a bad token":          {n, "h", false, "x", nil, `Bearer realm="http://h/v2/token",service="flotilla",error="invalid_token"`},
 		"no host":              {n, "", false, "", nil, basicOnly},
 		"a quote":              {n, `h",realm="http://evil`, false, "", nil, basicOnly},
 		"a path":               {n, "h/evil", false, "", nil, basicOnly},

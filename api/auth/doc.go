@@ -48,7 +48,7 @@
 //
 //	tokens.go               signing and verifying tokens
 //	token_compact.go        the short form of access tokens
-//	token_jwt.go            the form of all other tokens, and of access tokens for released nodes
+//	token_jwt.go            the form of all other tokens
 //	token_keys.go           signing keys and their rotation
 //	stored_secrets.go       lists the keys, hashes and encrypted values that this package stores
 //	token_endpoint.go       the token endpoint
@@ -75,14 +75,12 @@
 //	policy_folder.go        whether a client may pull anything in a folder
 //	teams.go                teams: their folders, rules and limits
 //	manager.go              what administrators of teams and auditors may read and change
-//	levels.go               the stored forms that wait for a feature level
 //
 //	rate_limits.go          per-account and per-address limits
 //	sso_audit.go            the groups of a login, and what they grant, for the audit trail
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log
 //	login_stats.go          counters of refused logins
 //	status_node.go          the status warnings that are about this node alone
-//	compat.go               released names that moved to other packages, or are deprecated
 //
 // The package fails closed: a setting that this version cannot parse, such as one written by a
 // newer version, grants nothing.

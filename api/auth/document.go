@@ -25,7 +25,7 @@ type Document struct {
 	// The order of the rules then has no effect. The rules of teams do not add up.
 	AddUpRules bool `json:"addUpRules,omitempty" yaml:"addUpRules,omitempty"`
 
-	Upstreams []Upstream `json:"-" yaml:"upstreams,omitempty"` // nil if the document has no upstreams section
+	Upstreams []admin.Upstream `json:"-" yaml:"upstreams,omitempty"` // nil if the document has no upstreams section
 }
 
 // Rule grants actions on repositories to accounts. The first rule that matches both the account and
@@ -156,19 +156,6 @@ func (c *policyValidator) checkEachRequired(path string, list []string, check fu
 	c.checkEach(path, list, check)
 }
 
-// BeyondAccounts returns the names in the rules that are valid only in htpasswd files. Nodes below
-// feature level 5 cannot parse a document with such a name, and would deny every request.
-func (d Document) BeyondAccounts() (names []string) {
-	for _, r := range d.Rules {
-		for _, name := range r.Who {
-			if name != anyAccount && !isPlainName(name) {
-				names = append(names, name)
-			}
-		}
-	}
-	return names
-}
-
 func (c *policyValidator) checkRule(path string, r Rule) {
 	c.checkEachRequired(path+".who", r.Who, func(name string) error {
 		if isSelector(name) && strings.Contains(name, "*") {
@@ -248,7 +235,7 @@ func (d Document) linesForDiff() []string {
 	limit("wrongPasswords", d.Limits.WrongPasswords)
 	limit("uploads", float64(d.Limits.Uploads))
 	for _, u := range d.Upstreams {
-		out = append(out, u.String())
+		out = append(out, u.Describe())
 	}
 	return out
 }

@@ -223,9 +223,6 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 	if old != nil && !old.expiresAt.IsZero() && rec.Expires.IsZero() {
 		p.Warnf("this removes a protection: the robot %s no longer expires, because the document omits its expires", spec.name)
 	}
-	if err := l.authority.checkRecordLevel(spec.name, &rec); err != nil {
-		return err
-	}
 	if spec.password == "" {
 		kept := old.recordWithTokensRevoked()
 		if old.isAdmin == rec.Admin && old.expiresAt.Equal(rec.Expires) && !slices.Equal(old.groups, rec.Groups) { // as in SetGroups

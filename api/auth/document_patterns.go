@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -57,7 +56,7 @@ func (a *Authority) normalizeTeamRules(p *settings.Plan, t *team, rules []Rule) 
 		isStored := slices.ContainsFunc(t.record.Rules, r.equals)
 		rules[i].Repositories = resolve.ResolveFolderRule(p, "", r.Repositories, isStored)
 	}
-	return rules, cmp.Or(checkTeamRules(t.record.Folder, rules), a.checkRulesLevel(rules))
+	return rules, checkTeamRules(t.record.Folder, rules)
 }
 
 // belowFolder turns a team's folder into a pattern. As a name, the organization docker.io/acme would be

@@ -11,10 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// levelHtpasswdNames is the feature level from which rules may name accounts that only htpasswd
-// files can have.
-const levelHtpasswdNames = 5
-
 var errUnreadablePolicy = oci.ErrUnavailable.Because("this node cannot read the access policy; a newer version may have written it")
 
 // PolicySection returns the access policy as a section of the configuration document. Its fields
@@ -145,12 +141,6 @@ func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
 }
 
 func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
-	if err := s.authority.checkPolicyLevel(d); err != nil {
-		return err
-	}
-	if names := d.BeyondAccounts(); len(names) > 0 && !s.authority.hasLevel(levelHtpasswdNames) {
-		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run %s", names[0], oci.DescribeLevel(levelHtpasswdNames))
-	}
 	stored, revision, err := loadPolicy(p)
 	if err != nil || slices.Equal(stored.linesForDiff(), d.linesForDiff()) {
 		return err

@@ -185,14 +185,8 @@ func (teamList) Describe(e admin.TeamEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (l teamList) Put(_ context.Context, p *settings.Plan, e admin.TeamEntry) error {
-	if err := l.authority.checkIdentityLevel("teams"); err != nil {
-		return err
-	}
 	s, err := l.authority.loadPlannedTeams(p)
 	if err != nil {
-		return err
-	}
-	if err := l.authority.checkWhoLevel(e.Admins); err != nil {
 		return err
 	}
 	rec := teamRecord{Folder: e.Folder, Admins: e.Admins}

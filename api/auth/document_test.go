@@ -56,7 +56,7 @@ func TestDocumentAsWritten(t *testing.T) {
 	if !reflect.DeepEqual(d, want) {
 		t.Errorf("got  %+v\nwant %+v", d, want)
 	}
-	b, err := d.YAML()
+	b, err := settings.EncodeYAML(d)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,32 +195,32 @@ func TestAllThatIsWrongIsToldAtOnce(t *testing.T) {
 	}
 }
 
-// TestApplyChecks gives Apply what no YAML can say.
-func TestApplyChecks(t *testing.T) {
-	n := house(t)
-	_, revision, err := n.Document()
-	if err != nil {
-		t.Fatal(err)
-	}
+// TestCheckRefuses gives Check what no YAML can say.
+func TestCheckRefuses(t *testing.T) {
 	for name, d := range map[string]auth.Document{
 		"NaN":             {Limits: auth.Limits{AccountRequests: math.NaN()}},
 		"infinity":        {Limits: auth.Limits{AddressRequests: math.Inf(1)}},
 		"no actions":      {Rules: []auth.Rule{{Who: []string{"*"}, Repositories: []string{"**"}}}},
 		"a name not UTF8": {Anonymous: auth.Anonymous{Pull: []string{"a\xff"}}},
 	} {
-		if _, err := n.Apply(ctxOf(t), "test", d, revision); !errors.Is(err, oci.ErrUnsupported) {
+		if err := d.Check(); !errors.Is(err, oci.ErrUnsupported) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := n.Apply(ctxOf(t), "test", auth.Document{}, revision-1); !errors.Is(err, oci.ErrConflict) {
-		t.Errorf("on top of another document: %v", err)
-	}
-	if _, err := n.Apply(ctxOf(t), "test", auth.Document{}, 0); !errors.Is(err, oci.ErrConflict) {
-		t.Errorf("as the first document, which it is not: %v", err)
-	}
-	if _, err := n.Apply(ctxOf(t), "test", auth.Document{}, revision); err != nil {
-		t.Errorf("an empty document: %v", err)
-	}
+}
+
+func TestPolicyIsAppliedOnlyOnTopOfItsRevision(t *testing.T) {
+	n := house(t)
+	_, earlier, err := n.policyDocument().Export()
+	wantErr(t, "the first export", err, nil)
+	n.apply(t, "anonymous: {pull: [other]}")
+	_, current, err := n.policyDocument().Export()
+	wantErr(t, "the second export", err, nil)
+
+	_, err = n.applyPolicy(t, auth.Document{}, settings.ApplyOptions{IfMatch: earlier})
+	wantErr(t, "on top of another document", err, oci.ErrOutdated)
+	_, err = n.applyPolicy(t, auth.Document{}, settings.ApplyOptions{IfMatch: current})
+	wantErr(t, "an empty document", err, nil)
 }
 
 func TestDiff(t *testing.T) {

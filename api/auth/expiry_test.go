@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -86,9 +87,9 @@ func TestRotationUndoesWrongExpiryMark(t *testing.T) {
 	n.clock.pass(1000 * time.Hour)
 	n.MarkExpiredAccounts()
 	n.clock.pass(-1000 * time.Hour)
-	secret, _, err := n.RotateRobot(ctxOf(t), "test", "ci")
+	rotated, err := n.Rotate(ctxOf(t), "test", "ci", admin.NewSecret{})
 	wantErr(t, "rotate", err, nil)
-	wantErr(t, "the new secret", n.may(basic("ci", secret), "shared/x", auth.Pull), nil)
+	wantErr(t, "the new secret", n.may(basic("ci", rotated.Secret), "shared/x", auth.Pull), nil)
 }
 
 func TestMarkFromYearsAheadIsDropped(t *testing.T) {

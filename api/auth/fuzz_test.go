@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -107,7 +108,7 @@ func FuzzDocument(f *testing.F) {
 			}
 			return
 		}
-		b, err := d.YAML()
+		b, err := settings.EncodeYAML(d)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -115,11 +116,7 @@ func FuzzDocument(f *testing.F) {
 		if err != nil || auth.Diff(d, again) != "" {
 			t.Errorf("%q is written as %q and read as %+v, %v", text, b, again, err)
 		}
-		_, revision, err := n.Document()
-		if err == nil {
-			_, err = n.Apply(t.Context(), "fuzz", d, revision)
-		}
-		if err != nil {
+		if _, err := n.applyPolicy(t, d, settings.ApplyOptions{Actor: "fuzz"}); err != nil {
 			t.Fatal(err)
 		}
 		if stored, _, err := n.Document(); err != nil || auth.Diff(stored, d) != "" || !reflect.DeepEqual(stored.Limits, d.Limits) {

@@ -734,7 +734,7 @@ func TestARevokedRefreshTokenNamesNoSender(t *testing.T) {
 	r := httptest.NewRequest(http.MethodPost, "/token", strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 
-	sender, err := n.Token(httptest.NewRecorder(), r)
+	sender, err := n.serveToken(httptest.NewRecorder(), r)
 
 	wantErr(t, "the refresh", err, oci.ErrUnauthorized)
 	if !sender.Anonymous() {
@@ -787,7 +787,12 @@ func TestAVerifiedPasswordOpensOnlyItsOwnAccount(t *testing.T) {
 }
 
 func TestADecisionWithoutAMatchingRuleNamesNone(t *testing.T) {
-	if d, err := house(t).Decide("bob", "team-a/app"); d.Rule != -1 || err != nil {
-		t.Errorf("the decision for bob is %+v, %v; want the rule -1", d, err)
+	check, err := house(t).OperatorManager().CheckAccess("bob", "team-a/app")
+	wantErr(t, "the check", err, nil)
+
+	for _, decision := range check.Actions {
+		if decision.Rule != 0 {
+			t.Errorf("the decision for bob is %+v, want it without a rule", decision)
+		}
 	}
 }

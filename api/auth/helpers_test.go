@@ -48,6 +48,8 @@ type replica struct {
 
 func (m *agreed) replica() *replica { return &replica{agreed: m} }
 
+func (*replica) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+
 func (r *replica) Version() uint64 {
 	r.mine.Lock()
 	lags := r.lag != nil
@@ -161,6 +163,8 @@ type node struct {
 	*auth.Authority
 	*replica
 	clock *clock
+
+	convertsToJWT bool
 }
 
 // newNode makes a node of the mesh; change may alter its configuration.
@@ -178,7 +182,7 @@ func newNode(t testing.TB, m *agreed, c *clock, change func(*auth.Config)) *node
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &node{a, r, c}
+	return &node{Authority: a, replica: r, clock: c}
 }
 
 // The passwords of the accounts that most tests have.
@@ -212,11 +216,11 @@ func house(t testing.TB) *node {
 	return n
 }
 
-// houseWithJWTs is like house, but one member is a released node, so access tokens are JWTs.
+// houseWithJWTs is like house, but its method token returns JWTs.
 func houseWithJWTs(t testing.TB) *node {
 	t.Helper()
-	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
-	furnish(t, n)
+	n := house(t)
+	n.convertsToJWT = true
 	return n
 }
 
@@ -236,13 +240,30 @@ func (n *node) apply(t testing.TB, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, revision, err := n.Document()
+	if _, err := n.applyPolicy(t, d, settings.ApplyOptions{Actor: "test"}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// applyPolicy applies a document that has only the access policy.
+func (n *node) applyPolicy(t testing.TB, d auth.Document, opts settings.ApplyOptions) (settings.Result, error) {
+	t.Helper()
+	text, err := settings.EncodeYAML(d)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.Apply(ctxOf(t), "test", d, revision); err != nil {
-		t.Fatal(err)
-	}
+	_, result, err := n.policyDocument().Apply(ctxOf(t), text, opts)
+	return result, err
+}
+
+func (n *node) policyDocument() settings.Document {
+	return settings.Document{Store: n.replica, Sections: []settings.Section{n.PolicySection()}}
+}
+
+// serveToken serves the token endpoint for every sender, and takes names as they are.
+func (n *node) serveToken(w http.ResponseWriter, r *http.Request) (auth.Principal, error) {
+	keepName := func(_, name string) string { return name }
+	return n.ServeToken(w, r, keepName, func(auth.Principal) error { return nil })
 }
 
 func basic(name, password string) *http.Request {
@@ -300,7 +321,7 @@ func (n *node) offline(t testing.TB, name, password, scope string) tokens {
 func (n *node) ask(t testing.TB, r *http.Request) (tokens, error) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	if _, err := n.Token(w, r); err != nil {
+	if _, err := n.serveToken(w, r); err != nil {
 		if w.Body.Len() > 0 {
 			t.Errorf("answered %q beside the error %v", w.Body, err)
 		}
@@ -323,7 +344,15 @@ func (n *node) token(t testing.TB, name, password string, scopes ...string) stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	return out.Token
+	if !n.convertsToJWT {
+		return out.Token
+	}
+
+	converted, err := n.ConvertToJWT(out.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return converted
 }
 
 // may asks whether the request may do act to the repository.

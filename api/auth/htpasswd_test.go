@@ -227,10 +227,6 @@ func TestNamesFromElsewhere(t *testing.T) {
 			t.Errorf("%s as an account of the mesh: %v", name, err)
 		}
 	}
-	d, _, err := f.Document()
-	if got := d.BeyondAccounts(); err != nil || strings.Join(got, " ") != strings.Join(names, " ") {
-		t.Errorf("names that older nodes cannot read: %q, %v", got, err)
-	}
 }
 
 func TestEmptyPasswordNeverLogsIn(t *testing.T) {

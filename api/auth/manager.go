@@ -215,7 +215,7 @@ func (m Manager) Remove(ctx context.Context, name string, last bool) (admin.Done
 	return done, nil
 }
 
-// SetGroups is Authority.SetGroups, and warns if leaving a group allows the account more.
+// SetGroups replaces the groups of a user or robot, and warns if leaving a group allows the account more.
 func (m Manager) SetGroups(ctx context.Context, name string, groups []string) (admin.Done, error) {
 	if err := m.AllowTeam(Admin, ""); err != nil {
 		return admin.Done{}, err

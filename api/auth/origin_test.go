@@ -31,10 +31,10 @@ func TestProxyEndsTLS(t *testing.T) {
 		headers []string
 		want    string
 	}{
-		{nil, `Bearer realm="http://registry.example/token"`},
-		{[]string{"X-Forwarded-Proto", "https"}, `Bearer realm="https://registry.example/token"`},
-		{[]string{"Forwarded", "for=192.0.2.1;proto=https"}, `Bearer realm="https://registry.example/token"`},
-		{[]string{"X-Forwarded-Proto", "http, https"}, `Bearer realm="http://registry.example/token"`},
+		{nil, `Bearer realm="http://registry.example/v2/token"`},
+		{[]string{"X-Forwarded-Proto", "https"}, `Bearer realm="https://registry.example/v2/token"`},
+		{[]string{"Forwarded", "for=192.0.2.1;proto=https"}, `Bearer realm="https://registry.example/v2/token"`},
+		{[]string{"X-Forwarded-Proto", "http, https"}, `Bearer realm="http://registry.example/v2/token"`},
 	} {
 		if got := realm(row.headers...); got != row.want {
 			t.Errorf("%v: %s, want %s", row.headers, got, row.want)

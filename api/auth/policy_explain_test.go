@@ -5,10 +5,13 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 func TestAdvice(t *testing.T) {
 	n := house(t)
+	bare := house(t)
+	bare.apply(t, "rules: []") // so that no document lifts a protection, which is another warning
 	for text, want := range map[string]string{
 		housePolicy: "",
 		`rules: [{who: [root], repositories: [a], allow: [pull]}]`:                                                           "root is an administrator",
@@ -24,7 +27,9 @@ func TestAdvice(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := strings.Join(n.Advise(d), "\n")
+		result, err := bare.applyPolicy(t, d, settings.ApplyOptions{DryRun: true})
+		wantErr(t, text, err, nil)
+		got := strings.Join(result.Warnings, "\n")
 		if (want == "" && got != "") || !strings.Contains(got, want) {
 			t.Errorf("%s: %q, want %q", text, got, want)
 		}

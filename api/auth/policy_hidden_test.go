@@ -27,7 +27,7 @@ func (n *node) applyRules(t *testing.T, more string, rules ...string) (warnings 
 
 func (n *node) setGroups(t *testing.T, name string, groups ...string) {
 	t.Helper()
-	if _, err := n.SetGroups(t.Context(), "test", name, groups); err != nil {
+	if _, err := n.OperatorManager().SetGroups(t.Context(), name, groups); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -80,8 +80,6 @@ func TestRulesAddUpOnlyOnRequest(t *testing.T) {
 	n.applyRules(t, "", rules...)
 	wantErr(t, "the first match", n.may(ann, "lib/a", auth.Pull), oci.ErrDenied)
 
-	_, _, err := trustDocument(withReleasedMember(t, n)).Apply(t.Context(), []byte("addUpRules: true"), settings.ApplyOptions{})
-	wantErr(t, "during an upgrade", err, oci.ErrUnsupported)
 	if got := n.applyRules(t, "addUpRules: true", rules...); !strings.Contains(got, "widen access") || strings.Contains(got, "hides") || len(n.Notes()) > 0 {
 		t.Errorf("warnings %q, and the status %q", got, n.Notes())
 	}

@@ -81,8 +81,7 @@ func matchAnyName(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool { return oci.MatchTag(pattern, name) })
 }
 
-// isSelector reports whether an entry of Rule.Who is a group, a team or a name pattern. These need
-// admin.LevelZones.
+// isSelector reports whether an entry of Rule.Who is a group, a team or a name pattern.
 func isSelector(entry string) bool { return entry != anyAccount && strings.ContainsAny(entry, ":*") }
 
 // checkWhoEntry validates an entry of Rule.Who.

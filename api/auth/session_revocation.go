@@ -13,8 +13,7 @@ import (
 )
 
 // revocationsKey is the setting that lists logged-out sessions. It is outside the "auth/"
-// prefix, because older nodes log an error for every key there that they do not know. Those
-// nodes ignore the list, and accept a logged-out session until it expires.
+// prefix, whose keys make up the snapshot of accounts and rules.
 const revocationsKey = "session/revoked"
 
 // These limits bound the size of the revocation list. An entry that exceeds one is widened

@@ -90,7 +90,7 @@ func (s *snapshot) measureSSOAccounts() (used ssoUsage) {
 
 func (a *Authority) toAccountName(claim string) (string, error) {
 	name := toLowerASCII(claim)
-	if err := cmp.Or(CheckAccountName(name), checkNotReserved(name), a.checkNameLevel(name)); err != nil {
+	if err := cmp.Or(CheckAccountName(name), checkNotReserved(name)); err != nil {
 		return "", oci.ErrDenied.Because("your name at the identity provider cannot be used here: %v", err)
 	}
 	return name, nil

@@ -90,13 +90,10 @@ func TestSSORefusedLoginKeepsNoStaleRights(t *testing.T) {
 		password := m.issueWithAllRights(m.logIn(inGroups("platform", "team-a")))
 		wantErr(t, "as an administrator", m.second.may(basic(ssoAnn, password), "", auth.Admin), nil)
 		groups := []string{"team-a"}
-		for i := range 201 {
+		for i := range auth.MaxProviderGroups {
 			groups = append(groups, fmt.Sprint(i))
 		}
-		besideReleased := newNode(t, m.store, m.clock, func(cfg *auth.Config) {
-			cfg.Sealer, cfg.FeatureLevel = gcmSealer("a"), func() uint32 { return 7 }
-		})
-		m.refusesAt(besideReleased, m.authorize(inGroups(groups...)), oci.ErrDenied, "202 groups")
+		m.refusesAt(m.second, m.authorize(inGroups(groups...)), oci.ErrDenied, fmt.Sprint(len(groups), " groups"))
 		wantErr(t, "without that group", m.second.may(basic(ssoAnn, password), "", auth.Admin), oci.ErrDenied)
 		m.wantPush("with the group that she still has", password, nil)
 	})
@@ -189,9 +186,8 @@ func TestSSOLifetimeAppliesToExistingAccounts(t *testing.T) {
 			t.Errorf("the export changes %q", changes)
 		}
 
-		mixed := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 7 } })
-		for text, n := range map[string]*node{"lifetime: 1m": m.first, "lifetime: 366d": m.first, "lifetime: 7d": mixed} {
-			_, _, err := ssoDocument(n).Apply(t.Context(), []byte(m.section(text)), settings.ApplyOptions{})
+		for _, text := range []string{"lifetime: 1m", "lifetime: 366d"} {
+			_, _, err := ssoDocument(m.first).Apply(t.Context(), []byte(m.section(text)), settings.ApplyOptions{})
 			wantErr(t, text, err, oci.ErrUnsupported)
 		}
 	})

@@ -118,8 +118,6 @@ func TestSSOTrustsNamesOnlyOnRequest(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		m := newSSOMesh(t)
 		m.refuses(idptest.Claims{"email_verified": false}, "trustNames")
-		_, _, err := ssoDocument(withReleasedMember(t, m.first)).Apply(t.Context(), []byte(m.section("trustNames: true")), settings.ApplyOptions{})
-		wantErr(t, "during an upgrade", err, oci.ErrUnsupported)
 		if _, warnings := m.mustApply(m.section("trustNames: true")); !strings.Contains(warnings, "any unused name") {
 			t.Errorf("warnings: %s", warnings)
 		}
@@ -136,22 +134,17 @@ func TestSSOTrustsNamesOnlyOnRequest(t *testing.T) {
 func TestSSOAcceptsValidAddresses(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		m := newSSOMesh(t)
-		upgrading := withReleasedMember(t, m.first)
 		for _, address := range []string{
 			"Ann.O'Neil@example.com", "ann_gmail.com#EXT#@contoso.onmicrosoft.com", strings.Repeat("a", 55) + "@example.com", "_ops@example.com", "r&d$@example.com",
 		} {
 			claims, name := idptest.Claims{"sub": address, "email": address}, strings.ToLower(address)
-			m.refusesAt(upgrading, m.authorize(claims), oci.ErrDenied, "only once all members run")
-			_, _, err := upgrading.AddUser(t.Context(), "test", name, annPassword, false)
-			wantErr(t, "a user during an upgrade", err, oci.ErrUnsupported)
-
 			password := m.issue(m.logIn(claims), "docker")
 			m.mustApply(fmt.Sprintf(`rules: [{who: [%q], repositories: [own], allow: [pull]}]`, name))
 			wantErr(t, address, m.second.may(basic(address, password), "own", auth.Pull), nil)
 		}
 		for _, text := range []string{`rules: [{who: ["*#ext#@a.example"], repositories: [a], allow: []}]`, `teams: [{name: a, admins: ["o'neil@a.example"]}]`} {
-			if _, err := upgrading.applyWithTeams(t, text); err == nil || !strings.Contains(err.Error(), "only once all members run") {
-				t.Errorf("%s during an upgrade: %v", text, err)
+			if _, err := m.first.applyWithTeams(t, text); err != nil {
+				t.Errorf("%s: %v", text, err)
 			}
 		}
 		for _, address := range []string{"a*@example.com", "a/b@example.com", "a b@example.com", "=a@example.com", "a@b'c", strings.Repeat("a", 117) + "@example.com"} {
@@ -174,7 +167,6 @@ func TestSSOKeepsNamedGroupsBeyondTheLimit(t *testing.T) {
 		m.mustApply(m.section(`who: ["group:g1"]`) + "\nrules: [" + grant + "]")
 		m.first.mustApplyWithTeams(t, `teams: [{name: shop, admins: ["group:g2"]}]`)
 		many := idptest.Claims{"groups": numberedGroups(610)}
-		m.refusesAt(withReleasedMember(t, m.first), m.authorize(many), oci.ErrDenied, "610 groups")
 		m.refuses(idptest.Claims{"groups": numberedGroups(5001)}, "5001 groups")
 		session := m.logIn(many)
 		if got := m.first.DescribeSSOAccount(m.principalOf(session)).Groups; !slices.Equal(got, []string{"g1", "g2", "g600"}) {

@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -41,7 +40,7 @@ func (s *snapshot) isHeldForAnother(name string, owner ssoIdentity, releases map
 func (m Manager) Release(ctx context.Context, in admin.NameRelease) (out admin.NamesReleased, err error) {
 	a := m.authority
 	name := toLowerASCII(in.Name)
-	if err := cmp.Or(m.AllowTeam(Admin, ""), a.checkLevel(admin.LevelLifecycle, "user release")); err != nil {
+	if err := m.AllowTeam(Admin, ""); err != nil {
 		return out, err
 	}
 	if in.All == (name != "") {

@@ -13,22 +13,18 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-func TestWhoMayReleaseANameAtWhichLevel(t *testing.T) {
+func TestWhoMayReleaseAName(t *testing.T) {
 	n, ann := houseWithShop(t)
 	n.apply(t, `rules: [{who: [bob], repositories: ["**"], allow: [audit]}]`)
-	operatorAt := func(level uint32) auth.Manager {
-		return newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return level } }).OperatorManager()
-	}
 
 	for who, row := range map[string]struct {
 		manager auth.Manager
 		want    *oci.Error
 	}{
-		"an administrator":             {n.managerOf(t, "root", rootPassword), nil},
-		"an auditor":                   {n.managerOf(t, "bob", bobPassword), oci.ErrDenied},
-		"a team's administrator":       {ann, oci.ErrDenied},
-		"the operator at the level":    {operatorAt(admin.LevelLifecycle), nil},
-		"the operator below the level": {operatorAt(admin.LevelLifecycle - 1), oci.ErrUnsupported},
+		"an administrator":       {n.managerOf(t, "root", rootPassword), nil},
+		"an auditor":             {n.managerOf(t, "bob", bobPassword), oci.ErrDenied},
+		"a team's administrator": {ann, oci.ErrDenied},
+		"the operator":           {n.OperatorManager(), nil},
 	} {
 		out, err := row.manager.Release(t.Context(), admin.NameRelease{All: true})
 

@@ -236,16 +236,7 @@ func (a *Authority) stageLogin(p *settings.Plan, wanted admin.Login) (lines []st
 	if slices.Equal(lines, describeLogin(old.Login)) {
 		return lines, nil
 	}
-	if err := a.checkIdentityLevel("single sign-on"); err != nil {
-		return nil, err
-	}
-	if err := a.checkLevel(admin.LevelLifecycle, "login.lifetime"); err != nil && rec.Lifetime != 0 {
-		return nil, err
-	}
 	if rec.TrustNames && !old.TrustNames {
-		if err := a.checkLevel(admin.LevelLifecycle, "trustNames"); err != nil {
-			return nil, err
-		}
 		p.Warnf("with trustNames, users who can change their claim %s at the provider can take any unused name, and its rules", cmp.Or(rec.Name, "email"))
 	}
 	if rec.Secret != "" && a.sso.sealer != nil { // a dry run without a mesh has no sealer

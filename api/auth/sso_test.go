@@ -752,8 +752,6 @@ func TestLoginSection(t *testing.T) {
 				t.Errorf("%s: got %v, want %q", text, err, cause)
 			}
 		}
-		mixed := newNode(t, newAgreed(), m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
-		wantErr(t, "before all members are upgraded", apply(mixed, m.section("")), oci.ErrUnsupported)
 
 		password := m.issue(m.logIn(nil), "laptop")
 		m.mustApply("login: {}")
@@ -780,7 +778,9 @@ func TestSSOAfterChangeOfMeshSecret(t *testing.T) {
 		if warnings := m.startNode("b").SSOWarnings(); len(warnings) != 1 {
 			t.Errorf("with an unreadable secret: %q", warnings)
 		}
-		wantErr(t, "reseal", m.startNode("ba").ResealClientSecret(t.Context()), nil)
+		both := gcmSealer("ba")
+		err := settings.Reseal(t.Context(), m.first.replica, auth.ListClientSecret, both.Seal, both.Unseal)
+		wantErr(t, "reseal", err, nil)
 		m.first, m.second = m.startNode("b"), m.startNode("b")
 		m.logIn(nil)
 	})

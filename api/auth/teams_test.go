@@ -324,7 +324,7 @@ func TestAccessCheckAgreesWithAllow(t *testing.T) {
 	n := house(t)
 	operator := n.OperatorManager()
 	n.mustApplyWithTeams(t, `teams: [{name: a, admins: [ann]}, {name: b, folder: ab/b, admins: ["group:g"]}]`)
-	if _, err := n.SetGroups(ctxOf(t), "test", "bob", []string{"g", "h"}); err != nil {
+	if _, err := n.OperatorManager().SetGroups(ctxOf(t), "bob", []string{"g", "h"}); err != nil {
 		t.Fatal(err)
 	}
 	passwords := map[string]string{"root": rootPassword, "ann": annPassword, "bob": bobPassword}
@@ -369,8 +369,7 @@ func TestAccessCheckAgreesWithAllow(t *testing.T) {
 			}
 			document.Rules = append(document.Rules, auth.Rule(r))
 		}
-		_, revision, _ := n.Document()
-		_, err := n.Apply(ctxOf(t), "test", document, revision)
+		_, err := n.applyPolicy(t, document, settings.ApplyOptions{Actor: "test"})
 		wantErr(t, "the policy", err, nil)
 		wantErr(t, "rules of b", setTeamRules(t, operator, "b", makeRules("ab/b ab/b/** ab/b/*")...), nil)
 		before := collectRightsOutsideA()

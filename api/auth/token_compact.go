@@ -14,7 +14,7 @@ import (
 )
 
 // A client sends its access token with every request, and the length of a JWT alone slows a manifest GET
-// by 5 % or more. From admin.LevelZones on, access tokens therefore have this shorter form:
+// by 5 % or more. Access tokens therefore have this shorter form:
 //
 //	token    = compactTokenPrefix, base64url(key ID, claims, MAC)
 //	claims   = issued, expires, subject, generation, flags, [workload], {repository, actions}

@@ -84,28 +84,22 @@ func TestCompactTokenIsNoSession(t *testing.T) {
 	}
 }
 
-// TestTokenFormsAcrossUpgrade: released nodes get only JWTs, and both forms grant the same before and after the
-// feature level changes.
-func TestTokenFormsAcrossUpgrade(t *testing.T) {
-	level := uint32(6)
-	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return level } })
-	furnish(t, n)
+func TestBothFormsOfATokenGrantTheSame(t *testing.T) {
+	n := house(t)
 	n.apply(t, `rules: [{who: [ann], repositories: [all], allow: [pull, push, delete, list]}, {who: [ann], repositories: [listed], allow: [list]}]`)
 	for _, scope := range []string{"repository:all:pull", "repository:all:push", "repository:all:* registry:catalog:*", "repository:listed:pull repository:all:delete"} {
-		level = 6
-		long := n.token(t, "ann", annPassword, scope)
-		if _, claims := open(t, long); claims["sub"] != "ann" {
-			t.Errorf("at level 6, the token has the claims %v", claims)
-		}
-		level = 7
 		short := n.token(t, "ann", annPassword, scope)
+		long, err := n.ConvertToJWT(short)
+		wantErr(t, "the conversion", err, nil)
+
+		if _, claims := open(t, long); claims["sub"] != "ann" {
+			t.Errorf("the JWT has the claims %v", claims)
+		}
 		if 4*len(short) > len(long) {
 			t.Errorf("the compact token has %d characters, and the JWT %d", len(short), len(long))
 		}
-		for _, level = range []uint32{6, 7} {
-			if got, want := describeRights(t, n, short), describeRights(t, n, long); got != want || want == "" {
-				t.Errorf("%s at level %d: the compact token allows %q, and the JWT %q", scope, level, got, want)
-			}
+		if got, want := describeRights(t, n, short), describeRights(t, n, long); got != want || want == "" {
+			t.Errorf("%s: the compact token allows %q, and the JWT %q", scope, got, want)
 		}
 	}
 }

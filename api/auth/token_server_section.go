@@ -267,10 +267,6 @@ func (s tokenServerSection) stageTokenServer(p *settings.Plan, wanted *tokenServ
 	}
 	change := settings.Change{Key: tokenServerKey, If: &revision}
 	if wanted != nil {
-		// An older node would refuse the server's tokens, and in a mesh without accounts let anyone in.
-		if err := s.authority.checkIdentityLevel("a token server"); err != nil {
-			return err
-		}
 		if change.Value, err = json.Marshal(wanted.config); err != nil {
 			return fmt.Errorf("encode token server: %w", err)
 		}

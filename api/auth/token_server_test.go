@@ -365,7 +365,7 @@ func TestTokenServerSubjectIsNoAccount(t *testing.T) {
 			r.URL.Path = path
 			_, err := n.SessionOf(r)
 			wantErr(t, path, err, oci.ErrUnauthorized)
-			if got := n.Challenge(r, err); !strings.HasPrefix(got, `Bearer realm="http://example.com/token",service="flotilla"`) {
+			if got := n.Challenge(r, err); !strings.HasPrefix(got, `Bearer realm="http://example.com/v2/token",service="flotilla"`) {
 				t.Errorf("%s has the challenge %s", path, got)
 			}
 		}
@@ -473,15 +473,12 @@ func TestMeshWithTokenServerIsNeverOpen(t *testing.T) {
 	n.applyTokenServer(t, "tokenServer: {}\naccounts: [{name: root, admin: true, password: long enough}]")
 }
 
-func TestTokenServerWaitsForAllMembers(t *testing.T) {
-	n, s := house(t), newTokenSigner(nil, false, certificateTTL)
-	older := newNode(t, n.agreed, n.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } }).tokenServerSections()
-	_, _, err := older.Apply(t.Context(), []byte(tokenServerDocument(map[string]any{"rootCertBundle": s.pem()})), settings.ApplyOptions{})
-	if !errors.Is(err, oci.ErrUnsupported) || !strings.Contains(err.Error(), "all members") || len(n.list("auth/token-server")) > 0 {
-		t.Errorf("got %v", err)
+func TestEmptyTokenServerSectionStoresNothing(t *testing.T) {
+	n := house(t)
+	_, _, err := n.tokenServerSections().Apply(t.Context(), []byte("tokenServer: {}"), settings.ApplyOptions{})
+	if stored := n.list("auth/token-server"); err != nil || len(stored) > 0 {
+		t.Errorf("an empty section: got %v and the records %v, want neither", err, stored)
 	}
-	_, _, err = older.Apply(t.Context(), []byte("tokenServer: {}"), settings.ApplyOptions{})
-	wantErr(t, "an empty section", err, nil)
 }
 
 func TestTokenServerChallenge(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -83,7 +82,7 @@ func (a *Authority) signToken(ctx context.Context, tokenType string, p Principal
 		return "", err
 	}
 	c := tokenContent{subject: p.name, generation: p.generation, grant: g, issued: now, expires: p.workload.limitExpiry(expires), workload: p.workload}
-	if tokenType == accessTokenType && a.hasLevel(admin.LevelZones) {
+	if tokenType == accessTokenType {
 		return encodeCompactToken(k, mesh, c), nil
 	}
 	c.id = rand.Text()

@@ -19,13 +19,6 @@ import (
 
 const pushScope = "repository:team/app:pull,push"
 
-// withReleasedMember returns a node of n's mesh that sees a member of the last release.
-func withReleasedMember(t *testing.T, n *node) *node {
-	return newNode(t, n.agreed, n.clock, func(cfg *auth.Config) {
-		cfg.FeatureLevel, cfg.Sealer = func() uint32 { return admin.LevelZones }, gcmSealer("a")
-	})
-}
-
 func (m *workloadMesh) trustWithPasswords(lifetime string) string {
 	return strings.Replace(m.trust("refs/heads/main"), "audience:", "passwordLifetime: "+lifetime+", audience:", 1)
 }
@@ -140,8 +133,6 @@ func TestPasswordLifetimeIsChecked(t *testing.T) {
 			_, _, err := trustDocument(m.leader).Apply(t.Context(), []byte(m.trustWithPasswords(lifetime)), settings.ApplyOptions{})
 			wantErr(t, lifetime, err, oci.ErrUnsupported)
 		}
-		_, _, err := trustDocument(withReleasedMember(t, m.leader)).Apply(t.Context(), []byte(m.trustWithPasswords("2h")), settings.ApplyOptions{})
-		wantErr(t, "during an upgrade", err, oci.ErrUnsupported)
 	})
 }
 

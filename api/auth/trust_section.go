@@ -144,19 +144,6 @@ func (trustList) Describe(e admin.TrustEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (l trustList) Put(_ context.Context, p *settings.Plan, e admin.TrustEntry) error {
-	if err := l.authority.checkIdentityLevel("trust entries"); err != nil {
-		return err
-	}
-	if e.PasswordLifetime != "" {
-		if err := l.authority.checkLevel(admin.LevelLifecycle, "passwordLifetime"); err != nil {
-			return err
-		}
-	}
-	for _, r := range e.Robots {
-		if err := l.authority.checkNameLevel(r.Robot); err != nil {
-			return err
-		}
-	}
 	return trustTable().Put(p, trustEntryID(e), e)
 }
 

@@ -534,10 +534,6 @@ func TestTrustSectionRefusesMistakes(t *testing.T) {
 				t.Errorf("%s: got %v, want %q", row[0], err, row[1])
 			}
 		}
-		upgrading := newNode(t, m.leader.agreed, m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
-		if _, _, err := trustDocument(upgrading).Apply(t.Context(), []byte(m.trust("other")), settings.ApplyOptions{}); err == nil || !strings.Contains(err.Error(), "run version 0.3.0") {
-			t.Errorf("during an upgrade: %v", err)
-		}
 	})
 }
 

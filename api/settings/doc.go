@@ -16,7 +16,6 @@
 //	references.go  reading a document from a file, with the secrets that it refers to
 //	schema.go      the JSON Schema of a document, derived from its Go types
 //	diff.go        the changes between two versions of a section, as text
-//	compat.go      released names that flotilla no longer calls
 //
 // A feature stores its settings in a [Table] and validates them in a [Kind]. Its routes call the
 // Kind inside [Update], and [ListSection] adds the same Kind to the [Document], so both ways to

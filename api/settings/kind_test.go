@@ -75,12 +75,6 @@ var hookOperations = map[string]struct {
 	run  func(context.Context, *recordingStore) (settings.Result, error)
 	want string
 }{
-	"Put": {
-		func(ctx context.Context, s *recordingStore) (settings.Result, error) {
-			return settings.Put(ctx, s, "alice", newKind(s), hook{Name: "B"})
-		},
-		"{a 1s hunter2}{b 0s }{c 1s hunter2}",
-	},
 	"Replace": {
 		func(ctx context.Context, s *recordingStore) (settings.Result, error) {
 			return settings.Replace(ctx, s, "alice", newKind(s), hook{Name: "B"}, func(_, _ hook) string { return "" })

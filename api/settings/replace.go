@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // Replace normalizes one setting and commits it, for a command whose omitted flags return to their defaults. If
@@ -64,11 +66,13 @@ func listDroppedValues[T any](old, next T) (dropped []string) {
 
 // listEntries returns the entries of a field that is a list, or a text with one entry on each line.
 func listEntries(field any) (entries []string, isList bool) {
-	if text, hasLines := field.(interface{ Lines() []string }); hasLines {
-		return text.Lines(), true
+	switch field := field.(type) {
+	case admin.NameList:
+		return field.Lines(), true
+	case []string:
+		return field, true
 	}
-	entries, isList = field.([]string)
-	return entries, isList
+	return nil, false
 }
 
 // Edit changes one stored setting, and returns the difference in the format of Diff. edit must read the

@@ -3,10 +3,10 @@ package settings_test
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
@@ -29,17 +29,12 @@ func TestReplaceWarnsOfDroppedValuesWithoutSecrets(t *testing.T) {
 	}
 }
 
-// keyList is a text with one entry on each line.
-type keyList string
-
-func (k keyList) Lines() []string { return strings.Fields(string(k)) }
-
 func TestWarningNamesEachDroppedValue(t *testing.T) {
 	type setting struct {
-		URL      string   `yaml:"url,omitempty"`
-		IsPublic bool     `yaml:"public"`
-		Deny     []string `yaml:"deny"`
-		Keys     keyList  `yaml:"keys"`
+		URL      string         `yaml:"url,omitempty"`
+		IsPublic bool           `yaml:"public"`
+		Deny     []string       `yaml:"deny"`
+		Keys     admin.NameList `yaml:"keys"`
 	}
 	full := setting{URL: "u", IsPublic: true, Deny: []string{"a", "b"}, Keys: "k\nl"}
 	for _, tc := range []struct {

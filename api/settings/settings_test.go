@@ -21,6 +21,8 @@ type memoryStore struct {
 	beforeCommit func() // runs once, to simulate a concurrent request
 }
 
+func (*memoryStore) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+
 func (s *memoryStore) Version() uint64            { return s.commits }
 func (s *memoryStore) Sync(context.Context) error { return nil }
 
@@ -244,7 +246,7 @@ func TestEditKeepsAConcurrentChange(t *testing.T) {
 		}
 		return changes
 	}
-	if _, err := settings.Put(t.Context(), store, "", kind, hook{Name: "a"}); err != nil {
+	if _, err := settings.Replace(t.Context(), store, "", kind, hook{Name: "a"}, func(_, _ hook) string { return "" }); err != nil {
 		t.Fatal(err)
 	}
 	store.beforeCommit = func() { addTimeout(time.Minute) }

@@ -8,18 +8,13 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// repositoryLister is the Store of a running mesh. With any other, patterns are not compared with repositories.
-type repositoryLister interface {
-	ListRepositories() ([]string, error)
-}
-
 // repositoryIndex holds the names of all repositories, sorted.
 type repositoryIndex []string
 
 // loadRepositories reads the names once for each plan. It reports false if they are unknown.
 func (p *Plan) loadRepositories() (repositoryIndex, bool) {
-	if lister, ok := p.store.(repositoryLister); ok && p.repositories == nil {
-		if names, err := lister.ListRepositories(); err == nil {
+	if p.repositories == nil {
+		if names, err := p.store.ListRepositories(); err == nil {
 			slices.Sort(names)
 			p.repositories = append(repositoryIndex{}, names...)
 		}

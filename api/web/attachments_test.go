@@ -13,7 +13,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -36,9 +35,6 @@ func TestAttachedAndHappened(t *testing.T) {
 		b.get("/images/app:v1").want(200, ">Signature</a>", ">SBOM</a>", ">Provenance</a>", "https://slsa.dev/provenance/v1",
 			"moved from", "/images/app@"+old.String(), `href="/activity?part=app:v1"`).lacks("Nothing is attached")
 		b.get("/images/app@"+d.String()).want(200, ">SBOM</a>").lacks("Tag history")
-		if got := (web.Attachment{Type: "text/plain"}).Kind(); got != "" {
-			t.Errorf("text is a %s", got)
-		}
 	})
 }
 

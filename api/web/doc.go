@@ -20,7 +20,6 @@
 //	view_teams.go  the data of the pages about teams and robots
 //	zone_map.go    the diagram of zones and their traffic
 //	view_image.go  the orders of lists, and the files and attachments of an image
-//	compat.go      released types that the pages no longer use
 //	format.go      formatting of sizes, counts and durations
 //	*.html         one template per page; frame.html is the shared layout
 //	style.css      styles, with all light and dark colours defined at the top

@@ -374,11 +374,6 @@ type Image struct {
 
 	Sites        admin.ImageAtSites // zero without Frame.HasSites
 	SitesProblem string             // why Sites is not known
-
-	Size        int64        // Deprecated: pages show Details.Size.
-	Platforms   []Platform   // Deprecated: pages show Details.Platforms.
-	Annotations []Annotation // Deprecated: pages show Details.Annotations.
-	Attached    []Attachment // Deprecated: pages show Details.Attachments.
 }
 
 // Place reports how much of an image one zone holds.

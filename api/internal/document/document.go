@@ -30,12 +30,3 @@ func listSections(a *auth.Authority, featureSections []settings.Section, mesh se
 		featureSections[early:],
 	)
 }
-
-// MeshLevel returns the highest feature level that all members support.
-func MeshLevel(c *metadata.Catalog) uint32 {
-	level := uint32(metadata.FeatureLevel)
-	for _, m := range c.Members() {
-		level = min(level, m.Level)
-	}
-	return level
-}

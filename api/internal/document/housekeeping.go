@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -118,8 +117,6 @@ func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSetting
 	case wanted.KeepDeleted == stored.KeepDeleted && slices.Equal(wanted.IgnorePullsBy, stored.IgnorePullsBy) &&
 		slices.Equal(wanted.ListMachineAccounts(), stored.ListMachineAccounts()):
 		return wanted, nil
-	case MeshLevel(s.catalog) < metadata.LevelLifecycle:
-		return wanted, src.Locate("settings", oci.ErrUnsupported.Because("keepDeleted, ignorePullsBy and machineAccounts need all members to run %s", oci.DescribeLevel(metadata.LevelLifecycle)))
 	case wanted.KeepDeleted < stored.KeepDeleted:
 		p.Warnf("images that were deleted more than %s ago can no longer be restored", settings.FormatDuration(cmp.Or(wanted.KeepDeleted, s.catalog.LinkAge())))
 	}

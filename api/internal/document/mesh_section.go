@@ -146,11 +146,7 @@ func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, curren
 		return nil
 	}
 	if keep := wanted.UntaggedAfter; keep != 0 && (current.UntaggedAfter == 0 || keep < current.UntaggedAfter) {
-		if MeshLevel(s.catalog) >= metadata.LevelLifecycle {
-			p.Warnf("images that have had no tag for %s will be deleted, unless they were pulled in that time, or are pinned", formatRetention(keep))
-		} else {
-			p.Warnf("images that have had no tag for %s will be deleted, also those that clients pull by digest", formatRetention(keep))
-		}
+		p.Warnf("images that have had no tag for %s will be deleted, unless they were pulled in that time, or are pinned", formatRetention(keep))
 	}
 	encoded, err := json.Marshal(cc)
 	p.Stage(settings.Change{Key: clusterChangeKey, Value: encoded})

@@ -5,13 +5,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const recallRowID = "current"
 
-// recallSettings has a key of its own, because an older node that rewrites Housekeeping would drop the field.
+// recallSettings is the stored form of keepReleases, which has a key of its own beside Housekeeping.
 type recallSettings struct {
 	KeepReleases int `json:"keepReleases"`
 }
@@ -52,9 +50,6 @@ func (s meshSection) stageKeepReleases(p *settings.Plan, given admin.MeshSetting
 		return err
 	case given.KeepReleases < stored:
 		p.Warnf("keepReleases falls from %d to %d, so retention may delete older releases of pinned tags", stored, given.KeepReleases)
-	case MeshLevel(s.catalog) < metadata.LevelRecall: // an older leader would delete the releases
-		refusal := oci.ErrUnsupported.Because("keepReleases needs all members to run %s", oci.DescribeLevel(metadata.LevelRecall))
-		return src.Locate("settings", refusal)
 	case stored == 0 && given.KeepReleases < admin.MaxKeepReleases:
 		p.Warnf("keepReleases is %d, so retention may delete older releases of pinned tags", given.KeepReleases)
 	}

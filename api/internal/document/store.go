@@ -3,6 +3,7 @@ package document
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -61,6 +62,9 @@ func (s catalogStore) List(prefix string) ([]settings.Record, error) {
 func (s catalogStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
 	return s.SettingsCatalog.Change(ctx, actor, toCatalogChanges(changes)...)
 }
+
+// ListRepositories implements settings.Store. A SettingsCatalog does not know them.
+func (catalogStore) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
 
 func toCatalogChanges(changes []settings.Change) []metadata.Change {
 	converted := make([]metadata.Change, len(changes))

@@ -21,6 +21,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -105,13 +106,8 @@ type unusedAdmin struct {
 	api.Pinner
 }
 
-type healthy struct{}
-
-func (healthy) Ready() error                   { return nil }
-func (healthy) Writable(context.Context) error { return nil }
-
-// privateMirror claims the names below up.example. Serving one panics.
-type privateMirror struct{ api.Mirror }
+// privateMirror claims the names below up.example. Serving one fails.
+type privateMirror struct{ apitest.Mirror }
 
 func (privateMirror) Resolve(host, name string) (string, bool) {
 	if host == "up.example" {
@@ -174,25 +170,28 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 	var err error
 	n.auth, err = auth.New(auth.Config{Settings: api.Settings(m.catalog), Mesh: func() string { return m.catalog.Cluster().ID }, LookupSite: n.LookupSite, Cost: 4, Log: log})
 	m.must(err)
+
+	cfg := apitest.NewConfig(store, m.catalog, n.auth)
+	cfg.Node = id
+	cfg.Status = func(context.Context, bool) any { return "the status" }
+	cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }
+	cfg.Deltas = func(w http.ResponseWriter, r *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool) bool {
+		w.Header().Set("Base-Readable", fmt.Sprint(r.Header.Get("Base") != "" && readable(digest.Digest(r.Header.Get("Base")))))
+		return false
+	}
+	cfg.Mirror = privateMirror{}
+	cfg.Fleet = n.Centre
+	cfg.MaxSitePolls = maxClients * 3 / 4
+	cfg.MaxSiteDownloads = maxClients / 8
+	cfg.Audit = slog.New(slog.NewJSONHandler(&m.audit, nil))
+
 	unused := unusedAdmin{}
-	handler, err := api.New(api.Config{
-		Node: id, Blobs: store, Uploads: store, Catalog: m.catalog, Health: healthy{}, Room: func() error { return nil },
-		Status: func(context.Context, bool) any { return "the status" },
-		Where: func(context.Context, string, oci.Reference) (admin.Whereabouts, error) {
-			return admin.Whereabouts{}, nil
-		},
-		Web: func(context.Context) web.Mesh { return web.Mesh{} },
-		Admin: api.Admin{
-			Check:   func(string) error { return oci.ErrUnauthorized },
-			Members: unused, Collector: unused, Archive: unused, Checker: unused, Pinner: unused,
-		},
-		Deltas: func(w http.ResponseWriter, r *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool) bool {
-			w.Header().Set("Base-Readable", fmt.Sprint(r.Header.Get("Base") != "" && readable(digest.Digest(r.Header.Get("Base")))))
-			return false
-		},
-		Auth: n.auth, Mirror: privateMirror{}, Fleet: n.Centre, MaxSitePolls: maxClients * 3 / 4, MaxSiteDownloads: maxClients / 8,
-		Audit: slog.New(slog.NewJSONHandler(&m.audit, nil)), Observe: func(api.Served) {}, Log: log,
-	})
+	cfg.Admin.Members = unused
+	cfg.Admin.Collector = unused
+	cfg.Admin.Archive = unused
+	cfg.Admin.Checker = unused
+	cfg.Admin.Pinner = unused
+	handler, err := api.New(cfg)
 	m.must(err)
 	public := simnet.Of(m.T).NewServer(handler)
 	public.Config.ConnContext = api.WithConn
