@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
 	"github.com/flotilla-registry/flotilla/api/internal/outcome"
+	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -523,4 +524,33 @@ func contextWithActor(r *http.Request) context.Context {
 func withRequestState(ctx context.Context) (context.Context, *requestState) {
 	state := &requestState{}
 	return context.WithValue(ctx, requestStateKey{}, state), state
+}
+
+// isFromScanRobot reports whether r is a pull by the robot for scanning. It grants nothing, so in a public mirrored
+// repository, where passwords are not checked, the name is enough.
+func (s *server) isFromScanRobot(r *http.Request) bool {
+	robot := s.Admin.Findings.Scanning().Robot
+	if robot == "" {
+		return false
+	}
+	if principal := requestStateFrom(r).principal; !principal.Anonymous() {
+		return principal.Name() == robot
+	}
+	if name, _, isBasic := r.BasicAuth(); isBasic {
+		return name == robot
+	}
+	principal, err := s.Auth.Identify(r)
+	return err == nil && principal.Name() == robot
+}
+
+// viewBuilder collects the data of a page. It must check what the account may see.
+type viewBuilder func(*http.Request) (web.View, error)
+
+// isPublicMirrorRead reports whether r reads a mirrored repository that anonymous clients may read.
+// The credentials of such a request are ignored. Clients send their upstream credentials to its
+// mirrors too, where they would be invalid, and a challenge would prompt other clients to send
+// theirs.
+func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
+	repo := mux.Vars(r)["name"]
+	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
 }

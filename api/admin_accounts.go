@@ -12,10 +12,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// maxAdminBodySize limits the request bodies of the admin API that are read into memory. The
-// configuration document has its own, higher limit.
-const maxAdminBodySize = 256 << 10
-
 // issueToken handles GET and POST of /v2/token and /token.
 func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
@@ -194,14 +190,3 @@ func writeChangeResult(w http.ResponseWriter, everywhere bool, err error) error 
 
 // readAdminBody reads the whole request body, and then checks that the sender is still authorized.
 func readAdminBody(r *http.Request) ([]byte, error) { return readBodyUpTo(r, maxAdminBodySize) }
-
-func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
-	b, err := readWeighedBody(r, limit)
-	switch {
-	case err != nil:
-		return nil, err
-	case int64(len(b)) > limit:
-		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
-	}
-	return b, recheckAuthorization(r)
-}

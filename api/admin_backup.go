@@ -55,10 +55,6 @@ func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
 // push, so a restored image is as durable as a pushed one. They exist because the registry API
 // accepts no operator token.
 
-// maxRestoreStepTime is how long one of these steps counts as advancing. It is generous, because a
-// large blob may cross a slow link, and a copy that stalls fails by itself.
-const maxRestoreStepTime = 6 * time.Hour
-
 // requireRestorableRepository allows administrators, unless the repository is mirrored and refuses
 // pushes.
 func (s *server) requireRestorableRepository(h handler) handler {

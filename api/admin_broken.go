@@ -8,35 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// BrokenImages finds the images that cannot be pulled, and moves their tags back.
-type BrokenImages interface {
-	// ListBroken returns one page of the broken images in the repositories that matches accepts.
-	// after is "" for the first page, and otherwise Next of the previous one.
-	ListBroken(ctx context.Context, matches func(repo string) bool, after string) (admin.BrokenList, error)
-	// RollBack moves a tag from a broken image to a complete one. It returns ErrConflict if the tag
-	// or either image is not as r says.
-	RollBack(ctx context.Context, r admin.Rollback) error
-	// ExpandRollback returns the moves that RollBack would make for r: those of all tags that return together.
-	// The undeletions bring back the expired images among their targets.
-	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error)
-	// OnDeleted keeps track of the images that a client's DELETE breaks.
-	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
-}
-
-// reportDeleted records that a client has deleted the blob or manifest d. The deletion is
-// committed, so an error is only logged.
-func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
-	if err := s.Admin.Broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
-		s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
-	}
-}
 
 // listBrokenImages handles GET /flotilla/v1/broken?repo=PATTERN&after=.
 func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/opencontainers/go-digest"
@@ -9,17 +8,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Bucket is the mesh's bucket. Package node/internal/bucket describes the methods.
-type Bucket interface {
-	Status(ctx context.Context) (admin.BucketStatus, error)
-	Poll(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error)
-	Summarize(ctx context.Context) *admin.BucketStatus
-	ListBlobs(ctx context.Context, after digest.Digest) (admin.BucketBlobList, error)
-	BeginSave(ctx context.Context, start admin.BucketSaveStart) (admin.BucketSave, error)
-	ContinueSave(ctx context.Context, step admin.BucketSaveStep) error
-	CheckTakeOver(ctx context.Context, bucket admin.Bucket) (admin.Bucket, error)
-}
 
 // maxBucketRequestSize has room for the names of 200,000 snapshots.
 const maxBucketRequestSize = 4 << 20
@@ -34,10 +22,6 @@ func (s *server) getBucket(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	return writeJSON(w, http.StatusOK, status)
-}
-
-func isSaverPoll(r *http.Request) bool {
-	return r.URL.Path == "/flotilla/v1/bucket" && r.URL.Query().Has("saver")
 }
 
 // pollBucket handles GET /flotilla/v1/bucket?saver=.

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"io"
 	"log/slog"
 	"net/http"
@@ -10,20 +9,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Bundles exports and imports bundles, and keeps the keys that sign them.
-type Bundles interface {
-	// Export writes a bundle as a tar archive. host is the name under which clients reach this mesh.
-	Export(ctx context.Context, w io.Writer, actor, host string, req admin.BundleRequest) error
-	// Import reads a bundle as a tar archive, which may omit the blobs that the mesh has.
-	Import(ctx context.Context, r io.Reader, actor string, opts admin.ImportOptions) (admin.BundleImport, error)
-	Inventory(ctx context.Context, matches func(repo string) bool) (admin.Inventory, error)
-	// SigningKey returns the mesh's public key. It creates one on first use, and with replaces.
-	SigningKey(ctx context.Context, actor string, replaces bool) (admin.BundleKey, error)
-	TrustedKeys(ctx context.Context) (admin.TrustedKeys, error)
-	Trust(ctx context.Context, actor, key string, patterns []string) error
-	Distrust(ctx context.Context, actor, key string) error
-}
 
 // maxBundleRequestSize has room for the digests of the largest inventory.
 const maxBundleRequestSize = 32 << 20

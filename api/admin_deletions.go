@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -16,17 +15,6 @@ const (
 	maxDeletionRequestSize = 1 << 20 // fits the names of the longest command line that xargs builds
 	maxAuditedNames        = 100
 )
-
-// Deleter deletes many tags and images in one transaction.
-type Deleter interface {
-	// Delete returns a preview, or carries out the plan of one. It returns ErrOutdated if that plan
-	// would no longer delete the same.
-	Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
-	// DeleteAsAdmin is Delete with an administrator's rights over what a site list needs.
-	DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
-	// CheckUnlisted returns ErrDenied if a site list keeps the sender from deleting a tag, manifest or blob.
-	CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error
-}
 
 // deleteMany handles POST /flotilla/v1/deletions.
 func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {

@@ -4,22 +4,9 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// EdgeSite is this mesh in its role as the site of a centre.
-type EdgeSite interface {
-	// EdgeStatus returns ErrNotFound if the mesh follows no centre.
-	EdgeStatus(ctx context.Context) (admin.EdgeStatus, error)
-	// SummarizeEdge is EdgeStatus without its slow checks.
-	SummarizeEdge(ctx context.Context) (admin.EdgeStatus, error)
-	// CheckCentreAccess returns nil if repo does not come from a centre, or that cannot be asked.
-	CheckCentreAccess(ctx context.Context, repo string) *admin.CentreAccess
-	// CheckStocked returns nil if this mesh is a site that holds its images.
-	CheckStocked() (isSite bool, err error)
-}
 
 // getEdgeStatus handles GET /flotilla/v1/edge/status?repo=.
 func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {

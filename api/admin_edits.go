@@ -8,21 +8,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// MirrorEditor changes the fields of an upstream or a sync that an edit names, and keeps all others. Its
-// methods return ErrNotFound if there is no such setting.
-type MirrorEditor interface {
-	EditUpstream(ctx context.Context, actor, host string, edit admin.UpstreamEdit) (admin.Applied, error)
-	EditSync(ctx context.Context, actor, repo string, edit admin.SyncEdit) (admin.Applied, error)
-}
-
-// WebhookEditor changes an existing webhook. Its methods return ErrNotFound if no webhook has the name.
-type WebhookEditor interface {
-	// Edit changes the fields that edit names, and keeps all others.
-	Edit(ctx context.Context, actor, name string, edit admin.WebhookEdit) (admin.Applied, error)
-	// Replay makes the webhook continue at an earlier change of the history.
-	Replay(ctx context.Context, actor, name string, replay admin.WebhookReplay) (admin.WebhookReplayed, error)
-}
-
 // editUpstream handles PATCH /flotilla/v1/upstreams?host=, whose body is an admin.UpstreamEdit.
 func (s *server) editUpstream(w http.ResponseWriter, r *http.Request) error {
 	return serveEdit(w, r, "host", s.Admin.MirrorEditor.EditUpstream)

@@ -1,19 +1,12 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Failover lets a surviving zone take over from one that is lost.
-type Failover interface {
-	Describe(ctx context.Context, zone string, without []string) (admin.Failover, error)
-	Start(ctx context.Context, request admin.FailoverRequest) (admin.Failover, error)
-}
 
 var errFailoverNeedsSecret = oci.ErrDenied.Because("a failover needs the mesh's secret, because without a quorum the accounts may be out of date: " +
 	"run the command with sudo on a surviving node, or add --secret-file")

@@ -13,28 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Findings answers from the result of the last scan. A missing or unreadable result is no error: admin.ScanInfo has the problem.
-type Findings interface {
-	// Scanning returns the setting, which has no robot if scanning is not set up. It is cheap.
-	Scanning() admin.Scanning
-	// ListTargets returns what to scan, or ErrUnsupported if scanning is not set up.
-	ListTargets(ctx context.Context, viewer FindingsViewer, patterns []string) (admin.ScanTargets, error)
-	// Search returns a page of images with their places, or ErrUnsupported if scanning is not set up.
-	Search(ctx context.Context, viewer FindingsViewer, query admin.VulnerabilityQuery) (admin.Vulnerabilities, error)
-	// SummarizeImages omits signatures and other artifacts, and everything if scanning is not set up. It checks no access.
-	SummarizeImages(ctx context.Context, repo string, images []digest.Digest) (map[digest.Digest]admin.FindingSummary, error)
-	// DescribeImage returns nil for what SummarizeImages omits. It checks no access.
-	DescribeImage(ctx context.Context, repo string, image digest.Digest) (*admin.ImageFindings, error)
-}
-
-// FindingsViewer says what a client may learn from Findings.
-type FindingsViewer struct {
-	Account     string // sees its own machines; empty for an anonymous client
-	SeesPlaces  bool   // sees the names of sites, and all machines and pins
-	MayPull     func(repo string) bool
-	MaySeeSites func(repo string) bool // sees how many sites have the images of repo
-}
-
 // newFindingsViewer gives the client of r the rights that it has at /machines, /pins and /site-where.
 func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 	state := requestStateFrom(r)
@@ -48,23 +26,6 @@ func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 		MayPull:     func(repo string) bool { return may(repo, auth.Pull) },
 		MaySeeSites: func(repo string) bool { return seesPlaces || (!state.principal.Anonymous() && may(repo, auth.Push)) },
 	}
-}
-
-// isFromScanRobot reports whether r is a pull by the robot for scanning. It grants nothing, so in a public mirrored
-// repository, where passwords are not checked, the name is enough.
-func (s *server) isFromScanRobot(r *http.Request) bool {
-	robot := s.Admin.Findings.Scanning().Robot
-	if robot == "" {
-		return false
-	}
-	if principal := requestStateFrom(r).principal; !principal.Anonymous() {
-		return principal.Name() == robot
-	}
-	if name, _, isBasic := r.BasicAuth(); isBasic {
-		return name == robot
-	}
-	principal, err := s.Auth.Identify(r)
-	return err == nil && principal.Name() == robot
 }
 
 // listScanTargets handles GET /flotilla/v1/scan-targets. It tells what is in use, so it is for the robot and for auditors.

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -13,15 +12,6 @@ import (
 )
 
 const maxMachineReportSize = 512 << 10
-
-// Machines knows what the machines of Kubernetes clusters run.
-type Machines interface {
-	// RecordReport takes the report of one of the account's machines. resolve returns the repository from which
-	// that account would pull a name of a registry, or why it cannot.
-	RecordReport(account string, report admin.MachineReport, resolve func(host, name string) (repo string, err error)) error
-	// ListMachines returns all machines and images, without an access check. The caller must not modify the result.
-	ListMachines(ctx context.Context) (admin.MachineList, error)
-}
 
 // requireMachineAccount allows administrators, and the accounts in the setting machineAccounts. The right to pull is not
 // enough, because a reported image takes disk space that eviction cannot free. It needs no quorum.

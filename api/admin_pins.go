@@ -1,23 +1,10 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
-
-// Pinner manages the pins, which are a mesh-wide setting.
-type Pinner interface {
-	// Pins returns all pins, sorted by zone, repository pattern and tag pattern.
-	Pins(ctx context.Context) ([]admin.Pin, error)
-	// AddPin adds a pin. It replaces one with the same zone and patterns.
-	AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
-	// RemovePin removes a pin. It returns ErrNotFound if the pin does not exist.
-	RemovePin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
-	// PinStatus reports how complete each pin is in its zone.
-	PinStatus(ctx context.Context) (admin.PinsStatus, error)
-}
 
 // listPins handles GET /flotilla/v1/pins.
 func (s *server) listPins(w http.ResponseWriter, r *http.Request) error {

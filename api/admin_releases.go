@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net/http"
 	"slices"
@@ -16,31 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// Releases shows the releases of groups of tags, and what a change of them does at the sites. It changes nothing.
-type Releases interface {
-	ListReleases(ctx context.Context, viewer ReleaseViewer, query admin.ReleaseQuery) (admin.ReleaseList, error)
-	PlanRollback(ctx context.Context, viewer ReleaseViewer, request admin.RollbackRequest) (admin.RollbackPlan, error)
-	// FindUndoable returns the numbers of those changes, which are newest first, that are the first of an undo of their own.
-	FindUndoable(viewer ReleaseViewer, changes []metadata.NameChange) (map[uint64]bool, error)
-	// WarnOfSplit returns a warning if sites switch a tag together with others.
-	WarnOfSplit(viewer ReleaseViewer, repo, tag string) ([]string, error)
-	PreviewResume(ctx context.Context, sites admin.SiteSelector) (admin.ResumePreview, error)
-	// PrepareRecall must precede a block. Its result adds the rows of the recall to the response.
-	PrepareRecall(ctx context.Context) func(*admin.BlockChange)
-	// ReadOverview returns the current releases and the sites that need attention, for the home page.
-	ReadOverview(ctx context.Context, viewer ReleaseViewer) admin.FleetOverview
-	// ReadVersionTags returns, for each image that has one, the tag that names its version.
-	ReadVersionTags(images []ImageID) (map[ImageID]string, error)
-}
-
-// ReleaseViewer says what the sender of a request may learn about releases.
-type ReleaseViewer struct {
-	MayList       func(repo string) bool
-	SeesAccounts  bool
-	CountsSites   bool
-	SeesSiteNames bool
-}
 
 // maxReleasesPerResponse limits the page of one group.
 const maxReleasesPerResponse = 1000

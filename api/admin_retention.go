@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"log/slog"
 	"net/http"
 	"time"
@@ -12,24 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// Retention reports on the retention rules. The configuration document changes them.
-type Retention interface {
-	// RetentionStatus returns what the rules would remove now. It reads all tags.
-	RetentionStatus(ctx context.Context) (admin.RetentionStatus, error)
-	// ConfirmRetention allows a mass deletion, if the given number is that of the due tags.
-	ConfirmRetention(ctx context.Context, actor string, given admin.RetentionConfirmation) (admin.RetentionConfirmation, error)
-	// ExplainTags returns, by name, why tags of repo stay or go. The result is empty if no rule matches repo.
-	ExplainTags(repo string, tags []metadata.TagDetails) (map[string]*admin.TagRetention, error)
-}
-
-// ImageExplainer says why an image stays, or when it goes.
-type ImageExplainer interface {
-	ExplainImage(ctx context.Context, repo string, d digest.Digest) (admin.ImageRetention, error)
-	MeasureEarlierReleases(ctx context.Context, repo string, space metadata.Space) (admin.EarlierReleases, error)
-	// ExplainUntagged sets the field Retention of the images.
-	ExplainUntagged(ctx context.Context, repo string, images []admin.UntaggedImage) error
-}
 
 // getRetentionStatus handles GET /flotilla/v1/retention.
 func (s *server) getRetentionStatus(w http.ResponseWriter, r *http.Request) error {

@@ -1,18 +1,10 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
-
-// Secrets follows a change of the mesh's secret, and the replacement of what a thief has.
-type Secrets interface {
-	Status(ctx context.Context) (admin.SecretStatus, error)
-	DeclareTheft(ctx context.Context, actor string) (admin.SecretChange, error)
-	Accept(ctx context.Context, actor string, ids []string) (admin.SecretChange, error)
-}
 
 // getSecretStatus handles GET /flotilla/v1/secrets.
 func (s *server) getSecretStatus(w http.ResponseWriter, r *http.Request) error {

@@ -14,39 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Fleet manages the sites that follow this mesh. Its methods validate their arguments.
-type Fleet interface {
-	SiteServer
-
-	AddSite(ctx context.Context, actor string, site admin.NewSite) (admin.EnrolmentToken, error)
-	EditSites(ctx context.Context, actor string, sites admin.SiteSelector, edit admin.SiteEdit) (admin.SitesChanged, error)
-	// ResumeSites releases the sites' current lists from a hold or a pause.
-	ResumeSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
-	RemoveSite(ctx context.Context, actor, name string) (admin.SitesChanged, error)
-	// CountSites asks no other node.
-	CountSites() int
-	ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error)
-	DescribeSite(ctx context.Context, name string) (admin.SiteDetails, error)
-	// LocateImage counts the selected sites that serve an image.
-	LocateImage(ctx context.Context, repo string, ref oci.Reference, sites admin.SiteSelector) (admin.ImageAtSites, error)
-
-	AddToken(ctx context.Context, actor string, token admin.NewSiteToken) (admin.EnrolmentToken, error)
-	ListTokens(ctx context.Context) (admin.SiteTokenList, error)
-	RemoveToken(ctx context.Context, actor, name string) (admin.SitesChanged, error)
-
-	AddPin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
-	ListPins(ctx context.Context) (admin.SitePinList, error)
-	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
-
-	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
-	PreviewLosses(
-		ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult,
-	) (admin.SiteLosses, error)
-	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)
-	EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error)
-	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error)
-}
-
 // errNoAccountsForSites keeps anybody from believing that a site's rights are limited while every
 // client may do everything.
 var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so anyone may pull and push everything: add one with flotilla user add before you add sites")

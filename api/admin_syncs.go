@@ -1,27 +1,11 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Syncer manages the syncs, which are a mesh-wide setting.
-type Syncer interface {
-	// Syncs returns all syncs, sorted by repository pattern.
-	Syncs(ctx context.Context) ([]admin.Sync, error)
-	// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
-	AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error)
-	// RemoveSync removes a sync but keeps the images that it copied. It returns ErrNotFound if the
-	// sync does not exist.
-	RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error)
-	// RunSync starts a run now, unless one is in progress.
-	RunSync(ctx context.Context, repo string) error
-	// SyncStatus reports the progress of each sync.
-	SyncStatus(ctx context.Context) (admin.SyncsStatus, error)
-}
 
 // listSyncs handles GET /flotilla/v1/syncs.
 func (s *server) listSyncs(w http.ResponseWriter, r *http.Request) error {

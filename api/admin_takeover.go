@@ -1,24 +1,11 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// UpstreamSwitch changes who decides what the repositories of an upstream hold. Its methods return
-// ErrNotFound if the upstream does not exist.
-type UpstreamSwitch interface {
-	// SetUpstreamOffline changes Offline, and keeps all other settings.
-	SetUpstreamOffline(ctx context.Context, actor, host string, isOffline bool) (admin.UpstreamChange, error)
-	// TakeOver makes the repositories of an upstream the mesh's own, and removes its syncs. Unless
-	// isForced is set, it returns ErrConflict if these have not copied everything.
-	TakeOver(ctx context.Context, actor, host string, isForced bool) (admin.UpstreamChange, error)
-	// UndoTakeOver makes a registry that was taken over an offline upstream again.
-	UndoTakeOver(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
-}
 
 // setUpstreamOffline handles PUT and DELETE /flotilla/v1/upstreams/offline?host=.
 func (s *server) setUpstreamOffline(w http.ResponseWriter, r *http.Request) error {

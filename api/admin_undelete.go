@@ -17,12 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Undeleter finds what undoing a deletion brings back.
-type Undeleter interface {
-	// PlanUndelete returns one transaction, and its description for the client. It changes nothing.
-	PlanUndelete(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error)
-}
-
 // previewUndelete handles GET /flotilla/v1/undelete?repo=&ref=&since=.
 func (s *server) previewUndelete(w http.ResponseWriter, r *http.Request) error {
 	result, plan, err := s.planUndelete(r)

@@ -1,24 +1,12 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// UpstreamKeeper manages the upstreams, which are a mesh-wide setting.
-type UpstreamKeeper interface {
-	// Upstreams returns the status of all upstreams, sorted by host and without passwords.
-	Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error)
-	// AddUpstream adds an upstream, or replaces the one with the same host.
-	AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error)
-	// RemoveUpstream stops mirroring an upstream. Stored images remain available. It returns
-	// ErrNotFound if the upstream does not exist.
-	RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
-}
 
 // levelUpstreams is the feature level that introduced mirroring. Older nodes treat an upstream's
 // repositories as the mesh's own: they accept pushes there, and cannot serve mirrored blobs.

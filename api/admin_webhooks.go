@@ -1,24 +1,10 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
-
-// Webhooks manages the webhooks, which are a mesh-wide setting. Methods that take a name return
-// ErrNotFound if no webhook has it.
-type Webhooks interface {
-	// List returns all webhooks without their secrets, sorted by name.
-	List(ctx context.Context) (admin.WebhookList, error)
-	// Add adds a webhook, or replaces the settings of the one with the same name.
-	Add(ctx context.Context, actor string, w admin.Webhook) (admin.WebhookChange, error)
-	Remove(ctx context.Context, actor, name string) (admin.WebhookChange, error)
-	// Test sends a test event from the node that sends the webhook's events.
-	Test(ctx context.Context, actor, name string) (admin.WebhookTest, error)
-	Status(ctx context.Context) (admin.WebhooksStatus, error)
-}
 
 // listWebhooks handles GET /flotilla/v1/webhooks.
 func (s *server) listWebhooks(w http.ResponseWriter, r *http.Request) error {

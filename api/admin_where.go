@@ -11,25 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Sites prefetches images to zones and reports their progress, for deployment pipelines.
-type Sites interface {
-	// WhereFor returns the nodes that hold an image. It fails with the same errors as a pull. It skips
-	// the children of an index that are for other platforms. A nil platform selects all.
-	WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (admin.Whereabouts, error)
-	// FetchAt tells the members of a zone to fetch the missing parts of an image. It returns once
-	// they have started, and is idempotent.
-	FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error
-	// AddProgress sets Received and Why for the zones that lack blobs. If only is not empty, it
-	// handles just that zone.
-	AddProgress(ctx context.Context, found *admin.Whereabouts, only string)
-	// WhereInZone is like WhereFor, for a client that wants to know whether a zone holds the whole
-	// image. It sets Unconfirmed.
-	WhereInZone(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error)
-}
-
-// ImageID identifies an image within a repository.
-type ImageID = oci.ImageID
-
 // getImageLocation handles GET /flotilla/v1/where?repo=&ref=&platform=&zone=. It reports which nodes
 // hold the parts of an image, and the progress of missing parts.
 func (s *server) getImageLocation(w http.ResponseWriter, r *http.Request) error {

@@ -1,21 +1,12 @@
 package api
 
 import (
-	"context"
 	"net/http"
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// ZoneTuner changes the mesh-wide settings about zones.
-type ZoneTuner interface {
-	// SetSurviveZone sets whether a confirmed push must survive the loss of a zone.
-	SetSurviveZone(ctx context.Context, actor string, on bool) error
-	// SetMainZone sets the zone that should hold the leader. "" leaves the choice to the mesh.
-	SetMainZone(ctx context.Context, actor, zone string) error
-}
 
 // maxZoneLen is the longest name of a zone, in bytes.
 const maxZoneLen = 63

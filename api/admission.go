@@ -11,8 +11,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // These weights are the memory of a request, in bytes. "make overload" shows what slow readers really take.
@@ -192,4 +195,18 @@ func (w *weighingReader) Read(p []byte) (int, error) {
 	}
 	w.charged += weight
 	return n, err
+}
+
+// limitManifestReads returns a wrapper that charges r for each read of a large manifest.
+func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) metadata.BodyReader {
+	lease := &requestStateFrom(r).lease
+	return func(read metadata.BodyReader) metadata.BodyReader {
+		return func(ctx context.Context, d digest.Digest) ([]byte, error) {
+			if !lease.TryGrow(oci.MaxManifest) {
+				return nil, newOverloadError()
+			}
+			defer lease.Shrink(oci.MaxManifest)
+			return read(ctx, d)
+		}
+	}
 }

@@ -24,57 +24,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// Blobs stores blob content, on one disk or across a mesh. No method reads from r after it has
-// returned.
-type Blobs interface {
-	// Open returns the blob's content and size. It returns ErrBlobUnknown only if the blob is proven
-	// not to exist, and ErrUnavailable if that cannot be determined. A blob on the local disk
-	// implements syscall.Conn, so that it can be sent with sendfile.
-	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-	// Put stores r durably as the blob d. A negative size means unknown. Content that does not match
-	// is discarded, with ErrDigestInvalid or ErrSizeInvalid.
-	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
-	// Renew has the effect of repeating Put, without sending the content again. It returns
-	// ErrOverdue if the blob has been deleted in the meantime.
-	Renew(ctx context.Context, d digest.Digest) error
-	// OpenSized calls open, and replaces a stored copy whose size is not want. A truncated file would
-	// otherwise produce a response that looks complete.
-	OpenSized(ctx context.Context, d digest.Digest, want int64, open openBlobFunc) (io.ReadSeekCloser, int64, error)
-	// OpenUncached reads a blob without storing a copy.
-	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-
-	// HasLiveCopy reports whether a node that can be reached holds the linked blob d.
-	HasLiveCopy(ctx context.Context, d digest.Digest) bool
-	// ConfirmInTwoZones waits until the listed blobs are in two zones, if the mesh requires that.
-	ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Digest, error)) error
-}
-
-// Uploads manages blob upload sessions. A session has an opaque ID, and is bound to the repository
-// in which it started. No method reads from r after it has returned.
-type Uploads interface {
-	Start(ctx context.Context, repo string, alg digest.Algorithm) (id string, err error)
-	// Append writes r at offset off, or at the end if off is negative, and returns the new size. Any
-	// other offset than the current size gives ErrUploadOutOfOrder before r is read. If r fails, the
-	// bytes received so far are kept, and an implementation may accept the same chunk again.
-	Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (size int64, err error)
-	Size(ctx context.Context, u oci.Upload) (int64, error)
-	// Finish appends r and stores the upload as the blob d. It is idempotent.
-	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (size int64, err error)
-	Cancel(ctx context.Context, u oci.Upload) error
-	// AdoptUpload moves an empty upload to this node, under a new ID.
-	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
-}
-
-// Health reports whether this node can serve requests. Its errors are of package oci. Every client
-// can see their messages, but not their wrapped causes.
-type Health interface {
-	Ready() error                       // returns nil if reads can be served
-	Writable(ctx context.Context) error // returns nil if there is a quorum and disk space for writes
-}
 
 // Config configures the handler of the public port. Every interface, function and pointer is
 // required, except Web, Metrics and Audit, which a node's flags can turn off.
@@ -179,6 +130,7 @@ type server struct {
 	uploadsByAccount concurrencyLimiter         // uploads in progress, which the access policy limits
 	crossOrigin      http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages            *web.Pages
+	errorPage        func(http.ResponseWriter, *http.Request, error) // answers a failed request for a page
 	inspector        *inspect.Inspector
 	housekeeping     settings.Cache[document.Housekeeping]
 	operations       map[string]openapi.Operation // by formatRoute
@@ -206,6 +158,7 @@ func New(cfg Config) (http.Handler, error) {
 		}),
 		monitoringBudget: admission.NewBudget(admission.Weight{Bytes: monitoringReserve * baseWeight, Files: monitoringReserve * filesPerRequest}),
 	}
+	s.errorPage = s.writeErrorPage
 	s.operations = openapi.Operations()
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)

@@ -110,3 +110,7 @@ func (s *server) lookupPreviousTarget(r *http.Request, repo string, ref oci.Refe
 	}
 	return previous
 }
+
+func isSaverPoll(r *http.Request) bool {
+	return r.URL.Path == "/flotilla/v1/bucket" && r.URL.Query().Has("saver")
+}

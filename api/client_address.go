@@ -42,3 +42,14 @@ func parseHopAddress(text string) netip.Addr {
 	}
 	return addr.Unmap().WithZone("")
 }
+
+// clientSchemeAndHost returns the scheme and host with which the client reaches the registry. If the
+// request's Host is invalid, it returns no scheme and the node's name.
+func (s *server) clientSchemeAndHost(r *http.Request) (scheme, host string) {
+	origin, _ := s.Auth.Origin(r)
+	scheme, host, ok := strings.Cut(origin, "://")
+	if !ok {
+		return "", s.Node
+	}
+	return scheme, host
+}

@@ -4,13 +4,22 @@
 // content goes through the interfaces Blobs and Uploads, which both a single disk and the whole
 // mesh implement.
 //
+// The prefixes of the files are layers. From the bottom up, they are the core, whose files have no such prefix,
+// then registry, admin and page. A file uses only what its own layer and those below define. The exceptions are
+// New and the route table, which join the layers. layers_test.go checks this rule.
+//
+// The core begins with the server and its parts, for which package apitest has fakes:
+//
+//	api.go                 the server and its configuration
+//	dependencies.go        the interfaces of blobs, uploads, the mirror and the sites
+//	dependencies_admin.go  the interfaces of the features, and of the admin API's operations
+//	document.go            the entrance to internal/document, for other packages
+//
 // Every request passes through these files, in this order:
 //
-//	api.go              the server, its configuration and the interfaces that it depends on
 //	routes.go           the route table, and the wrapper for request IDs, logging and errors
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
-//	admin_transfers.go  long requests outlast their connections, with package internal/transfer
 //	outcomes.go         how pushes and pulls end, with package internal/outcome
 //	namespace.go        mapping the requested name and the ns parameter to a repository
 //	namespace_takeover.go  the names of a registry that the mesh has taken over
@@ -20,11 +29,23 @@
 //	dry_run.go          changes that are checked, but not committed
 //	ignored_input.go    decoding bodies, and warnings about unknown fields and parameters
 //	query_switch.go     boolean query parameters
+//	query_page.go       the query parameters that select a page of a list
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log
 //	audit_operations.go the name and the parameters of each request's operation
 //	audit_trail.go      the entries that the mesh keeps, from the commits of settings
-//	audit_read.go       the route and the page that list those entries
+//	audit_read.go       the route that lists those entries
+//
+// The rest of the core is what the layers share, and the routes for sites and probes:
+//
+//	publish.go          the one path on which requests set tags and store manifests
+//	publish_confirm.go  its checks that images are complete, and in two zones
+//	immutable.go        protection of immutable and listed tags, and their content, from deletion
+//	blocks.go           refusals of blocked images
+//	image_findings.go   the findings in descriptions of images, and in lists of tags
+//	site_names.go       who may see the names of sites
+//	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
+//	health.go           probes, metrics, status and extension discovery
 //
 // The registry API:
 //
@@ -41,33 +62,23 @@
 //	registry_mirror.go           requests for repositories of upstreams
 //	registry_location_header.go  the Location header
 //
-// What it shares with the admin API, and the routes for sites and probes:
-//
-//	publish.go          the one path on which requests set tags and store manifests
-//	publish_confirm.go  its checks that images are complete, and in two zones
-//	immutable.go        protection of immutable and listed tags, and their content, from deletion
-//	site_names.go       who may see the names of sites
-//	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
-//	health.go           probes, metrics, status and extension discovery
-//
 // The admin API, whose JSON types are in package admin:
 //
 //	admin.go            members, garbage collection and scrubbing
 //	admin_backup.go     backup, and restore of a mesh or of one repository
+//	admin_transfers.go  long requests outlast their connections, with package internal/transfer
 //	admin_bucket.go     the bucket and its saves
 //	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
 //	admin_teams.go      teams, and the access check
 //	admin_document.go   the routes of the configuration document
-//	document.go         the entrance to internal/document, for other packages
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
-//	image_findings.go   the findings in that description, and in lists of tags
 //	admin_where.go      locating and prefetching an image
 //	admin_failover.go   taking over from a lost zone
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_diagnostics.go  the archive for a bug report, and the probe of proxies
-//	admin_blocks.go     blocked images: refusals, routes and the page
+//	admin_blocks.go     listing, adding and removing blocks of images
 //	admin_secrets.go    a change of the mesh's secret, and what is open after a theft
 //	admin_machines.go   what the machines of Kubernetes clusters run
 //	admin_findings.go   what to scan, and the search for vulnerabilities
@@ -77,7 +88,7 @@
 //	admin_promote_plan.go  finds the platforms and attachments that go with it
 //	admin_space.go      bytes and untagged images of repositories
 //	admin_quotas.go     quotas, and their checks in a push
-//	admin_signing.go    tags that need a signature, and who has signed an image
+//	admin_signing.go    who has signed an image, and which tags lack a signature
 //	admin_deletions.go  deleting many tags and images at once
 //	admin_undelete.go   undoing deletions
 //	admin_retention.go  what the retention rules remove, and its confirmation
@@ -121,6 +132,8 @@
 //	page_space.go       space, quotas and untagged images
 //	page_retention.go   the retention rules, and the tags that they remove
 //	page_webhooks.go    the page of webhooks
+//	page_blocks.go      the page of blocked images
+//	page_audit.go       the page of the audit trail
 //
 // A handler validates its input with package oci before it reads or writes anything. It
 // returns an error instead of writing an error response.

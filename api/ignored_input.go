@@ -181,3 +181,18 @@ func decodeJSONBodyUpTo[T any](r *http.Request, limit int64, into *T) error {
 	}
 	return unmarshalBody(r, body, into)
 }
+
+// maxAdminBodySize limits the request bodies of the admin API that are read into memory. The
+// configuration document has its own, higher limit.
+const maxAdminBodySize = 256 << 10
+
+func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
+	b, err := readWeighedBody(r, limit)
+	switch {
+	case err != nil:
+		return nil, err
+	case int64(len(b)) > limit:
+		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
+	}
+	return b, recheckAuthorization(r)
+}

@@ -154,3 +154,55 @@ func isHostOfMember(m metadata.Member, host, requestHost string) bool {
 	_, requestDomain, _ := strings.Cut(requested.Hostname(), ".")
 	return strings.EqualFold(label, name) && strings.EqualFold(domain, requestDomain)
 }
+
+// isMirrored reports whether an upstream serves repo, which must already be resolved.
+func (s *server) isMirrored(repo string) bool {
+	_, ok := s.Mirror.Resolve("", repo)
+	return ok
+}
+
+// withHostPrefixRewrite serves /HOST/v2/... as /v2/HOST/... if HOST is an upstream. Some clients put
+// the path of a mirror's URL before /v2.
+func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if u, host := s.moveHostIntoRepoName(r.URL); u != nil {
+			r = r.WithContext(auth.WithService(r.Context(), host))
+			r.URL = u
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and returns nil for any other URL.
+func (s *server) moveHostIntoRepoName(u *url.URL) (_ *url.URL, host string) {
+	if strings.HasPrefix(u.Path, "/v2/") {
+		return nil, ""
+	}
+	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
+	host = oci.EscapeHost(host)
+	if !found || (rest != "" && rest[0] != '/') || !s.isHostPrefix(host) {
+		return nil, ""
+	}
+	moved := *u
+	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
+		rest = "/" + host + rest
+	}
+	moved.Path = "/v2" + rest
+	moved.RawPath = ""
+	if !hasOnlyAllowedEscapes(u, true, false) {
+		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
+	}
+	return &moved, host
+}
+
+// checkSenderIsOtherMesh refuses a request that this mesh has sent to an upstream, whose address leads back here. Any
+// answer would be taken for the upstream's: a 404 for a deletion, and the mesh's own repositories for images to copy.
+func (s *server) checkSenderIsOtherMesh(w http.ResponseWriter, r *http.Request) error {
+	passed := oci.Passed(r.Context())
+	if len(passed) == 0 || passed[len(passed)-1] != s.Catalog.Cluster().ID {
+		return nil
+	}
+
+	w.Header().Set(oci.OwnMeshHeader, "true")
+	return oci.ErrConflict.Because("the request came from this mesh itself: the address of one of its upstreams leads back to it")
+}

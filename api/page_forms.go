@@ -16,9 +16,6 @@ import (
 // formAction is the audited action of a page with forms.
 const formAction = "manage"
 
-// viewBuilder collects the data of a page. It must check what the account may see.
-type viewBuilder func(*http.Request) (web.View, error)
-
 // formHandlers maps the value of a form's hidden field "form" to its handler. A handler reads its
 // fields from r.PostForm, leaves the decision to package auth, and ends with redirectSeeOther or
 // writeOutcome.

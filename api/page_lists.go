@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/gorilla/mux"
-	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
@@ -95,11 +94,6 @@ func toTagView(ctx context.Context, blocks Blocks, repo string, t admin.TagInfo)
 	view.IsBlocked = isImageBlocked(ctx, blocks, repo, t.Digest)
 	view.Findings = t.Findings
 	return view
-}
-
-// isImageBlocked reports whether the image d or one of its platforms is blocked.
-func isImageBlocked(ctx context.Context, blocks Blocks, repo string, d digest.Digest) bool {
-	return errors.Is(blocks.CheckImage(ctx, repo, d, nil), oci.ErrDenied)
 }
 
 // serveImagesPage handles GET /images?q=&last=&sort=&skip=. It lists the repositories that match q. If q

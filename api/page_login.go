@@ -11,9 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// loginPath is the path of the login page and the target of its form.
-const loginPath = "/login"
-
 // serveLoginPage handles GET /login?to=.
 func (s *server) serveLoginPage(w http.ResponseWriter, r *http.Request) error {
 	return s.pages.Write(w, http.StatusOK, s.newLoginView(r, ""))

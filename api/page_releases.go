@@ -13,11 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-const (
-	releasesPagePath = "/releases"
-	rollbackFormPath = releasesPagePath + "/rollback"
-)
-
 // serveReleasesPage handles GET /releases?repo=&tag=&list=&before=.
 func (s *server) serveReleasesPage(w http.ResponseWriter, r *http.Request) error {
 	list, err := s.readReleases(w, r)

@@ -17,12 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// These are the names of the browser routes. pageRoute responds with HTML even for errors.
-const (
-	pageRoute    = "web"
-	webFileRoute = "web file"
-)
-
 // These are the refresh intervals of an open page. Pages that query other nodes, possibly over slow
 // links, refresh less often than those that read only local metadata.
 const (
@@ -133,17 +127,6 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.MayControlRollouts = f.HasSites && f.Account != "" && s.Auth.Allow(principal, "", auth.Admin) == nil
 	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f
-}
-
-// clientSchemeAndHost returns the scheme and host with which the client reaches the registry. If the
-// request's Host is invalid, it returns no scheme and the node's name.
-func (s *server) clientSchemeAndHost(r *http.Request) (scheme, host string) {
-	origin, _ := s.Auth.Origin(r)
-	scheme, host, ok := strings.Cut(origin, "://")
-	if !ok {
-		return "", s.Node
-	}
-	return scheme, host
 }
 
 // serveHomePage handles GET /. Every client sees whether pulls and pushes work, as with /readyz. The

@@ -3,6 +3,8 @@ package api
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"time"
@@ -151,4 +153,18 @@ func (s *server) describeManifestPut(r *http.Request, repo string, m oci.Manifes
 		return s.Catalog.PutManifest(ctx, put)
 	}
 	return p
+}
+
+// errUnverified distinguishes a refusal by the Verifier or a block from that of an immutable tag.
+var errUnverified = errors.New("verify the image")
+
+// checkRequirements refuses a publication that tags an image which is blocked, or lacks a required signature.
+func (s *server) checkRequirements(ctx context.Context, p publication) error {
+	if err := s.checkUnblocked(ctx, p); err != nil {
+		return err
+	}
+	if err := s.Admin.Verifier.CheckTags(ctx, p.tags, p.added, p.loadAdded); err != nil {
+		return fmt.Errorf("%w: %w", errUnverified, err)
+	}
+	return nil
 }

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
@@ -153,4 +155,24 @@ func (c imageConfirmer) requireLiveCopies(ctx context.Context, ds []digest.Diges
 		checks.Go(func() error { return check(chunk) })
 	}
 	return checks.Wait()
+}
+
+// maxRestoreStepTime is how long one step of a restore counts as advancing. It is generous, because a
+// large blob may cross a slow link, and a copy that stalls fails by itself.
+const maxRestoreStepTime = 6 * time.Hour
+
+// newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
+// the wrong size.
+func newBodyReader(catalog *metadata.Catalog, blobs Blobs, repo string) metadata.BodyReader {
+	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+		stored, err := catalog.ManifestHere(repo, d)
+		if err != nil {
+			return nil, 0, err
+		}
+		content, size, err := blobs.OpenSized(ctx, d, stored.Size, blobs.Open)
+		if errors.Is(err, oci.ErrBlobUnknown) {
+			err = oci.ErrManifestBlobUnknown.Because("no node holds the manifest %s: push it again", d)
+		}
+		return content, size, err
+	})
 }

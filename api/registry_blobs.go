@@ -90,9 +90,6 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	return serveContent(w, r, d, content)
 }
 
-// openBlobFunc opens a blob and returns its content and size.
-type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
-
 // openBlob passes read to open, and checks the size of the content.
 func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
 	content, _, err := s.Blobs.OpenSized(oci.WithRead(ctx, blob.Digest, read), blob.Digest, blob.Size, open)

@@ -3,8 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"errors"
-	"io"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -14,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // maxTagsPerRequest limits the tags that one push sets. The specification requires at least 10.
@@ -263,36 +260,6 @@ func readManifestBody(r *http.Request) ([]byte, error) {
 	return body, err
 }
 
-// limitManifestReads returns a wrapper that charges r for each read of a large manifest.
-func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) metadata.BodyReader {
-	lease := &requestStateFrom(r).lease
-	return func(read metadata.BodyReader) metadata.BodyReader {
-		return func(ctx context.Context, d digest.Digest) ([]byte, error) {
-			if !lease.TryGrow(oci.MaxManifest) {
-				return nil, newOverloadError()
-			}
-			defer lease.Shrink(oci.MaxManifest)
-			return read(ctx, d)
-		}
-	}
-}
-
-// newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
-// the wrong size.
-func newBodyReader(catalog *metadata.Catalog, blobs Blobs, repo string) metadata.BodyReader {
-	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-		stored, err := catalog.ManifestHere(repo, d)
-		if err != nil {
-			return nil, 0, err
-		}
-		content, size, err := blobs.OpenSized(ctx, d, stored.Size, blobs.Open)
-		if errors.Is(err, oci.ErrBlobUnknown) {
-			err = oci.ErrManifestBlobUnknown.Because("no node holds the manifest %s: push it again", d)
-		}
-		return content, size, err
-	})
-}
-
 // parseTagParams returns the distinct values of the query parameter tag.
 func parseTagParams(r *http.Request) ([]string, error) {
 	var tags []string
@@ -315,4 +282,12 @@ func appendUniqueTag(tags []string, tag string) []string {
 		return tags
 	}
 	return append(slices.Clip(tags), tag)
+}
+
+// reportDeleted records that a client has deleted the blob or manifest d. The deletion is
+// committed, so an error is only logged.
+func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
+	if err := s.Admin.Broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
+		s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
+	}
 }

@@ -331,7 +331,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		switch {
 		case err == nil || w.status != 0:
 		case route == pageRoute:
-			s.writeErrorPage(w, r, err)
+			s.errorPage(w, r, err)
 		default:
 			err = s.explainRefusedChange(r, route, err)
 			writeError(w, err)
@@ -505,3 +505,18 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 		_ = handler.Handle(r.Context(), record)
 	}
 }
+
+// loginPath is the path of the login page and the target of its form.
+const loginPath = "/login"
+
+// These are the names of the browser routes. pageRoute responds with HTML even for errors.
+const (
+	pageRoute    = "web"
+	webFileRoute = "web file"
+)
+
+// These are the paths of the page of releases, and of the form that rolls one back.
+const (
+	releasesPagePath = "/releases"
+	rollbackFormPath = releasesPagePath + "/rollback"
+)

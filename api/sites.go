@@ -22,25 +22,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// SiteServer answers the sites that follow this mesh. A site argument is an authenticated name.
-type SiteServer interface {
-	// Enrol registers a site's secret, if its token allows that.
-	Enrol(ctx context.Context, request sitelist.EnrolRequest) (sitelist.EnrolResponse, error)
-	// AwaitListOrDirectives returns the site's list, or its difference from the list have, as JSON in gzip. It
-	// returns nil if, after wait, the hashes of the list and of the directives are still those of the site.
-	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
-	// RecordReport takes a valid report.
-	RecordReport(site string, report sitelist.Report) error
-	// WatchSite returns a channel that is closed when the site is changed or removed.
-	WatchSite(site string) <-chan struct{}
-	// WantsUse reports whether a site should send the images of a Use that RecordReport has taken.
-	WantsUse(use sitelist.Use) bool
-	// WantsCost reports whether a site should send the Cost that its last report names.
-	WantsCost(site string) bool
-	// WantsRuns reports whether a site should send the Runs that its last report names.
-	WantsRuns(site string) bool
-}
-
 // These are the names of the routes that sites call. A request of SiteListRoute is meant to take long,
 // so its duration says nothing about the node.
 const (
