@@ -190,7 +190,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"whether pins hold", "GET", "/flotilla/v1/pins/status", ok, denied, denied, denied, login},
 			{"retention, which this node lacks", "GET", "/flotilla/v1/retention", 400, denied, denied, denied, login},
 			{"a mass deletion to confirm", "POST", "/flotilla/v1/retention/confirm", 400, denied, denied, denied, login},
-			{"a deletion, which this node cannot make", "POST", "/flotilla/v1/deletions", 404, 404, 404, 404, 404},
+			{"a deletion without a body", "POST", "/flotilla/v1/deletions", 400, 400, 400, 400, 400},
 			{"the registries to mirror", "GET", "/flotilla/v1/registries", ok, ok, ok, ok, ok},
 			{"machines, which this node cannot list", "GET", "/flotilla/v1/machines", 400, 400, 400, 400, login},
 			{"the state of an unknown transfer", "GET", "/flotilla/v1/transfer", 404, 404, 404, 404, login},

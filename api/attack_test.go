@@ -55,7 +55,7 @@ func TestAttacks(t *testing.T) {
 		simnet.RunRow(t, "mount with a token for the target alone", func(t *testing.T) {
 			h := n.token(t, alice, "repository:team-a/new:pull,push")
 			n.do(t, "POST", "/v2/team-a/new/blobs/uploads/?mount="+secret.String()+"&from=team-a/app", h, nil).want(t, 401, head{"WWW-Authenticate": `Bearer realm="` +
-				n.url + `/token",service="flotilla",scope="repository:team-a/new:pull,push repository:team-a/app:pull",error="insufficient_scope"`})
+				n.url + `/v2/token",service="flotilla",scope="repository:team-a/new:pull,push repository:team-a/app:pull",error="insufficient_scope"`})
 			// A name that the client does not say is not told to this token.
 			n.do(t, "POST", "/v2/team-a/new/blobs/uploads/?mount="+secret.String(), h, nil).want(t, 202, head{"WWW-Authenticate": ""})
 			// What alice herself may not read, no token of hers would mount.

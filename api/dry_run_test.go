@@ -110,7 +110,7 @@ func TestWarningsOfIgnoredInput(t *testing.T) {
 			{"GET /flotilla/v1/vulnerabilities?all-places=true", "", 400, "", ""},
 			{"PATCH /flotilla/v1/images?repo=app", "", 405, "", ""},
 			{"POST /flotilla/v1/edge/enrol?later=1", "", 400, "", ""},
-			{"GET /flotilla/v1/edge/list?later=1", "", 400, "", ""},
+			{"GET /flotilla/v1/edge/list?later=1", "", 503, "", ""},
 		} {
 			n.pushImage(t, "app", "image", "v1")
 			method, path, _ := strings.Cut(row.request, " ")

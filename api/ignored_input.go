@@ -24,7 +24,7 @@ const (
 )
 
 // inputWarnings names the parameters and fields of a request that have no effect. They are not refused, because
-// released scripts and newer commands send some.
+// existing scripts and newer commands send some.
 type inputWarnings struct {
 	// isEnabled is false for the requests of sites, and outside the admin API.
 	isEnabled bool

@@ -14,7 +14,7 @@ func isSwitchOn(r *http.Request, name string) bool {
 }
 
 // isSwitchValueOn reports whether a value turns a switch on. Every value but a negative one does, also the empty one,
-// because released clients send forms such as ?force and ?force=.
+// because clients send forms such as ?force and ?force=.
 func isSwitchValueOn(value string) bool {
 	return !slices.Contains([]string{"false", "0", "no", "off"}, strings.ToLower(value))
 }

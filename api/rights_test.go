@@ -69,7 +69,7 @@ type accessRows struct {
 	// If shows is set, a request counts as open only if its response has each of these texts, and as closed if it has none.
 	shows []string
 
-	// needsFakes selects the handler with rightsFakes. The other one answers 400 behind the access check.
+	// needsFakes selects the handler with rightsFakes. The other one has the fakes of package apitest.
 	needsFakes bool
 
 	endsOwnLogin, endsAllLogins bool

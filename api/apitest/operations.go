@@ -119,11 +119,11 @@ func (Syncer) AddSync(context.Context, string, admin.Sync) (admin.SyncChange, er
 
 // RemoveSync implements api.Syncer.
 func (Syncer) RemoveSync(context.Context, string, string) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrUnsupported
+	return admin.SyncChange{}, oci.ErrNotFound
 }
 
 // RunSync implements api.Syncer.
-func (Syncer) RunSync(context.Context, string) error { return oci.ErrUnsupported }
+func (Syncer) RunSync(context.Context, string) error { return oci.ErrNotFound }
 
 // SyncStatus implements api.Syncer.
 func (Syncer) SyncStatus(context.Context) (admin.SyncsStatus, error) { return admin.SyncsStatus{}, nil }

@@ -16,8 +16,8 @@ import (
 type authorRecord struct {
 	AddedBy string    `json:"addedBy,omitempty"`
 	Added   time.Time `json:"added,omitzero"` // see admin.Account.Added
-	// Secrets has the fingerprints of hashes as keys, so that a secret from a released node, which does
-	// not update this record, is not credited to the author of an earlier one.
+	// Secrets has the fingerprints of hashes as keys, so that a secret that was stored without an update
+	// of this record is not credited to the author of an earlier one.
 	Secrets map[string]string `json:"secrets,omitempty"`
 }
 

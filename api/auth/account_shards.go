@@ -8,7 +8,7 @@ import (
 )
 
 // nameTable stores one T for each of many account names, in at most usageShards settings. Its prefix lies
-// outside settingsPrefix, so released nodes ignore it, whereas they refuse an account with an unknown field.
+// outside settingsPrefix, so it can grow, whereas nodes refuse an account with an unknown field.
 type nameTable[T any] struct{ prefix string }
 
 func (t nameTable[T]) shards() settings.Table[map[string]T] {
