@@ -1,8 +1,6 @@
 package api
 
 import (
-	"context"
-	"io"
 	"net/http"
 	"strconv"
 	"time"
@@ -10,118 +8,8 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Members changes the membership of the mesh. Members are identified by node name.
-type Members interface {
-	// Drain moves the member's blobs to other members, after which it leaves the mesh. With on set
-	// to false, it cancels the drain.
-	Drain(ctx context.Context, name string, on bool) error
-	// Remove deletes the member immediately. Blobs that only this member holds are lost.
-	Remove(ctx context.Context, name string) error
-}
-
-// Collector controls garbage collection.
-type Collector interface {
-	// Garbage returns at most n of the links, manifests and blobs that would be collected now, each
-	// with the reason.
-	Garbage(ctx context.Context, n int) (admin.Garbage, error)
-	// Collect starts garbage collection on every reachable node.
-	Collect(ctx context.Context) error
-	// KeepUntagged sets how long an untagged manifest is kept. Zero means forever.
-	KeepUntagged(ctx context.Context, d time.Duration) error
-}
-
-// Dropper frees the space of deleted images without the usual grace period.
-type Dropper interface {
-	// DropUnneeded removes each repository's links to blobs that none of its manifests refer to,
-	// including blobs of pushes in progress. Every member then deletes its unreferenced blobs.
-	DropUnneeded(ctx context.Context) (admin.Dropped, error)
-}
-
-// Tuner changes mesh-wide settings that were chosen when the mesh was created.
-type Tuner interface {
-	// SetCopies sets how many copies the mesh keeps of each blob.
-	SetCopies(ctx context.Context, actor string, n int) error
-}
-
-// Archive backs up and restores the whole registry.
-type Archive interface {
-	// Backup writes a tar archive. It contains the blobs, if blobs is set, followed by the metadata.
-	Backup(ctx context.Context, w io.Writer, blobs bool) error
-	// Restore loads an archive from Backup into a mesh that has no repositories yet. It returns a
-	// summary of the archive for the JSON response.
-	Restore(ctx context.Context, r io.Reader) (any, error)
-}
-
-// Checker verifies this node's stored data.
-type Checker interface {
-	// BeginScrub starts rereading and verifying this node's blobs.
-	BeginScrub()
-	// StateHash returns the hexadecimal hash of this node's metadata, and the index of the last log
-	// entry that it covers. Nodes at the same index must have the same hash.
-	StateHash(ctx context.Context) (index uint64, hash string, err error)
-}
-
-// Admin holds the operations behind the admin API. They can be called on any node.
-type Admin struct {
-	// Check verifies an operator token, and returns the reason if it is invalid.
-	Check func(token string) error
-	Members
-	Collector
-	Archive
-	Checker
-	Pinner
-	UpstreamKeeper // optional; nil if mirroring is not supported
-	Syncer         // optional; nil if mirroring is not supported
-	Dropper        // optional
-	Tuner          // optional
-	ZoneTuner      // optional
-
-	Broken  BrokenImages   // optional
-	Bundles Bundles        // optional
-	Switch  UpstreamSwitch // optional
-	Tags    TagSetter      // optional
-	Site    EdgeSite       // optional
-	Quotas  Quotas         // optional
-
-	Deleter   Deleter        // optional
-	Undeleter Undeleter      // optional
-	Retention Retention      // optional
-	Explainer ImageExplainer // optional
-	Webhooks  Webhooks       // optional
-	Verifier  Verifier       // optional
-	Blocks    Blocks         // optional
-	Secrets   Secrets        // optional
-	Machines  Machines       // optional
-	Findings  Findings       // optional
-	Releases  Releases       // optional
-	Bucket    bucketService  // optional
-
-	Failover failoverService // optional
-
-	MirrorEditor  MirrorEditor  // optional
-	WebhookEditor WebhookEditor // optional
-
-	// Forecast tells what images will take on the links of sites. It is optional.
-	Forecast func(ctx context.Context, query admin.ForecastQuery) (admin.Forecast, error)
-	// IsTagOmitted reports whether the registry API leaves a tag out of its tag list. It is optional.
-	IsTagOmitted func(ctx context.Context, repo, tag string) bool
-	// WriteDiagnostics writes a tar archive of all nodes for a bug report. It is optional.
-	WriteDiagnostics func(ctx context.Context, w io.Writer, cpuProfile time.Duration) error
-	// DescribeNeeds names the signatures and attestations that a tag needs. It is optional.
-	DescribeNeeds func(repo, tag string) ([]string, error)
-
-	// Sections are the sections of the configuration document that follow the access policy. The
-	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
-	Sections []settings.Section
-}
-
-func (a Admin) hasRequiredFields() bool {
-	return a.Check != nil && a.Members != nil && a.Collector != nil && a.Archive != nil && a.Checker != nil && a.Pinner != nil
-}
 
 // maxGarbageEntries limits the entries in one response of GET /flotilla/v1/gc.
 const maxGarbageEntries = 10_000
@@ -161,9 +49,6 @@ func (s *server) startGarbageCollection(w http.ResponseWriter, r *http.Request) 
 	if !isSwitchOn(r, "deleted") {
 		return writeAccepted(w, s.Admin.Collect(r.Context()))
 	}
-	if s.Admin.Dropper == nil {
-		return oci.ErrUnsupported
-	}
 	result, err := s.Admin.DropUnneeded(r.Context())
 	if err != nil {
 		return err
@@ -183,9 +68,6 @@ func (s *server) setUntaggedRetention(w http.ResponseWriter, r *http.Request) er
 
 // setCopyCount handles PUT /flotilla/v1/settings/copies?value=3.
 func (s *server) setCopyCount(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Tuner == nil {
-		return oci.ErrUnsupported
-	}
 	n, err := strconv.Atoi(r.URL.Query().Get("value"))
 	if err != nil {
 		return oci.ErrUnsupported.Because("value must be a number, such as 3")

@@ -1,55 +1,17 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Quotas limits the bytes that sets of repositories may hold. Its checks return ErrDenied with a
-// message for the user.
-type Quotas interface {
-	// AllQuotas returns the quotas in this node's replica, sorted by name.
-	AllQuotas(ctx context.Context) ([]admin.QuotaUsage, error)
-	// QuotasOf is AllQuotas for the quotas that cover one of repos.
-	QuotasOf(ctx context.Context, repos []string) ([]admin.QuotaUsage, error)
-	// SetQuota adds a quota, or replaces the one with the same patterns.
-	SetQuota(ctx context.Context, actor string, q admin.Quota) (admin.QuotaChange, error)
-	// RemoveQuota returns ErrNotFound if no quota has exactly these patterns.
-	RemoveQuota(ctx context.Context, actor string, patterns []string) (admin.QuotaChange, error)
-
-	// CheckUpload returns nil if a blob may be uploaded to repo.
-	CheckUpload(ctx context.Context, repo string) error
-	// CheckManifests returns nil if the manifests and their blobs fit into the quotas of repo.
-	// Attachments may exceed a quota slightly.
-	CheckManifests(ctx context.Context, repo string, manifests []oci.Manifest, areAttachments bool) error
-}
-
-// noQuotas is the Quotas of a registry that supports none.
-type noQuotas struct{}
-
-func (noQuotas) AllQuotas(context.Context) ([]admin.QuotaUsage, error)          { return nil, nil }
-func (noQuotas) QuotasOf(context.Context, []string) ([]admin.QuotaUsage, error) { return nil, nil }
-func (noQuotas) CheckUpload(context.Context, string) error                      { return nil }
-
-func (noQuotas) CheckManifests(context.Context, string, []oci.Manifest, bool) error { return nil }
-
-func (noQuotas) SetQuota(context.Context, string, admin.Quota) (admin.QuotaChange, error) {
-	return admin.QuotaChange{}, oci.ErrUnsupported
-}
-
-func (noQuotas) RemoveQuota(context.Context, string, []string) (admin.QuotaChange, error) {
-	return admin.QuotaChange{}, oci.ErrUnsupported
-}
 
 // listQuotas handles GET /flotilla/v1/quotas.
 func (s *server) listQuotas(w http.ResponseWriter, r *http.Request) error {
 	if err := s.Catalog.Sync(r.Context()); err != nil {
 		return err
 	}
-	all, err := s.quotas.AllQuotas(r.Context())
+	all, err := s.Admin.Quotas.AllQuotas(r.Context())
 	if err != nil {
 		return err
 	}
@@ -63,7 +25,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	state := requestStateFrom(r)
-	result, err := s.quotas.SetQuota(r.Context(), state.accountName, q)
+	result, err := s.Admin.Quotas.SetQuota(r.Context(), state.accountName, q)
 	if err != nil {
 		return err
 	}
@@ -75,7 +37,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 func (s *server) removeQuota(w http.ResponseWriter, r *http.Request) error {
 	q := admin.Quota{Repositories: r.URL.Query()["repo"]}
 	state := requestStateFrom(r)
-	result, err := s.quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
+	result, err := s.Admin.Quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
 	if err != nil {
 		return err
 	}

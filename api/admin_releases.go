@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net/http"
 	"slices"
@@ -17,35 +16,11 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Releases shows the releases of groups of tags, and what a change of them does at the sites. It changes nothing.
-type Releases interface {
-	ListReleases(ctx context.Context, viewer ReleaseViewer, query admin.ReleaseQuery) (admin.ReleaseList, error)
-	PlanRollback(ctx context.Context, viewer ReleaseViewer, request admin.RollbackRequest) (admin.RollbackPlan, error)
-	// FindUndoable returns the numbers of those changes, which are newest first, that are the first of an undo of their own.
-	FindUndoable(viewer ReleaseViewer, changes []metadata.NameChange) (map[uint64]bool, error)
-	// WarnOfSplit returns a warning if sites switch a tag together with others.
-	WarnOfSplit(viewer ReleaseViewer, repo, tag string) ([]string, error)
-	PreviewResume(ctx context.Context, sites admin.SiteSelector) (admin.ResumePreview, error)
-	// PrepareRecall must precede a block. Its result adds the rows of the recall to the response.
-	PrepareRecall(ctx context.Context) func(*admin.BlockChange)
-}
-
-// ReleaseViewer says what the sender of a request may learn about releases.
-type ReleaseViewer struct {
-	MayList       func(repo string) bool
-	SeesAccounts  bool
-	CountsSites   bool
-	SeesSiteNames bool
-}
-
 // maxReleasesPerResponse limits the page of one group.
 const maxReleasesPerResponse = 1000
 
 // newReleaseViewer returns the rights of an authenticated sender.
 func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (ReleaseViewer, error) {
-	if s.Admin.Releases == nil {
-		return ReleaseViewer{}, oci.ErrUnsupported
-	}
 	state := requestStateFrom(r)
 	hasAccount := state.isOperator || !state.principal.Anonymous()
 	viewer := ReleaseViewer{
@@ -62,7 +37,7 @@ func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (Relea
 
 // resolveReleasePattern returns the form in which pins have a repository pattern, such as docker.io/library/alpine.
 func (s *server) resolveReleasePattern(pattern string) string {
-	if name, isMirrored := s.mirror.Resolve("", pattern); pattern != "" && isMirrored && !strings.HasPrefix(name, "*") {
+	if name, isMirrored := s.Mirror.Resolve("", pattern); pattern != "" && isMirrored && !strings.HasPrefix(name, "*") {
 		return name
 	}
 	return pattern
@@ -178,9 +153,6 @@ func (s *server) planAndCheckRollback(w http.ResponseWriter, r *http.Request, re
 
 // rollBackRelease handles POST /flotilla/v1/releases/rollback.
 func (s *server) rollBackRelease(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Releases == nil {
-		return oci.ErrUnsupported
-	}
 	var request admin.RollbackRequest
 	if err := decodeJSONBody(r, &request); err != nil {
 		return err
@@ -221,8 +193,5 @@ func (s *server) commitRollback(w http.ResponseWriter, r *http.Request, request 
 
 // previewResume handles GET /flotilla/v1/site-resume?site=&label=.
 func (s *server) previewResume(r *http.Request) (any, error) {
-	if s.Admin.Releases == nil {
-		return nil, oci.ErrUnsupported
-	}
 	return s.Admin.Releases.PreviewResume(r.Context(), parseSiteSelector(r))
 }

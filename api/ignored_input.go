@@ -24,7 +24,7 @@ const (
 )
 
 // inputWarnings names the parameters and fields of a request that have no effect. They are not refused, because
-// released scripts and newer commands send some.
+// existing scripts and newer commands send some.
 type inputWarnings struct {
 	// isEnabled is false for the requests of sites, and outside the admin API.
 	isEnabled bool
@@ -180,4 +180,19 @@ func decodeJSONBodyUpTo[T any](r *http.Request, limit int64, into *T) error {
 		return err
 	}
 	return unmarshalBody(r, body, into)
+}
+
+// maxAdminBodySize limits the request bodies of the admin API that are read into memory. The
+// configuration document has its own, higher limit.
+const maxAdminBodySize = 256 << 10
+
+func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
+	b, err := readWeighedBody(r, limit)
+	switch {
+	case err != nil:
+		return nil, err
+	case int64(len(b)) > limit:
+		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
+	}
+	return b, recheckAuthorization(r)
 }

@@ -27,7 +27,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 		setNamespaceHeader(w, r, registry)
 		return repo, oci.CheckName(repo) // the host may make it too long
 	}
-	repo, mirrored := s.mirror.Resolve(registry, name)
+	repo, mirrored := s.Mirror.Resolve(registry, name)
 	if !mirrored {
 		repo = name
 	}
@@ -38,7 +38,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 	switch err := s.checkHostIsSelf(r, registry); {
 	case err == nil:
 		repo = name
-		if own, ok := s.mirror.Resolve("", name); ok {
+		if own, ok := s.Mirror.Resolve("", name); ok {
 			repo = own
 		}
 	case !mirrored:
@@ -56,7 +56,7 @@ func (s *server) newScopeResolver(w http.ResponseWriter, r *http.Request) auth.S
 	return func(service, name string) string {
 		pull := *r
 		pull.URL = &url.URL{Path: "/v2/"}
-		if _, isTakenOver := s.mirror.TakenOverName(service, ""); isTakenOver {
+		if _, isTakenOver := s.Mirror.TakenOverName(service, ""); isTakenOver {
 			pull.Host = service
 		} else if s.takenOverHost(&pull) == "" && s.isHostPrefix(service) {
 			name = service + "/" + strings.TrimPrefix(name, service+"/")
@@ -75,7 +75,7 @@ func (s *server) isHostPrefix(host string) bool {
 	if !looksLikeHost || strings.ContainsAny(host, "/:") {
 		return false
 	}
-	_, isTakenOver := s.mirror.TakenOverName("", host+"/any")
+	_, isTakenOver := s.Mirror.TakenOverName("", host+"/any")
 	return isTakenOver || s.isMirrored(host+"/any")
 }
 
@@ -121,15 +121,15 @@ func (s *server) isRegistryName(host string) bool {
 }
 
 func (s *server) isCentreName(host string) bool {
-	return slices.ContainsFunc(s.mirror.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
+	return slices.ContainsFunc(s.Mirror.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
 }
 
 // nameForRuntimes returns the host by which container runtimes pull the mesh's own repositories, or "". A site with
 // only bundles stands in for its centre. An enrolled site mirrors all hosts, so runtimes can fall back to the centre.
 func (s *server) nameForRuntimes() string {
 	if s.RegistryName == "" {
-		hasCentre, _ := s.mirror.HasCentre()
-		if names := s.mirror.CentreNames(); !hasCentre && len(names) > 0 {
+		hasCentre, _ := s.Mirror.HasCentre()
+		if names := s.Mirror.CentreNames(); !hasCentre && len(names) > 0 {
 			return names[0]
 		}
 	}
@@ -153,4 +153,56 @@ func isHostOfMember(m metadata.Member, host, requestHost string) bool {
 	name, _, _ := strings.Cut(m.Name, ".")
 	_, requestDomain, _ := strings.Cut(requested.Hostname(), ".")
 	return strings.EqualFold(label, name) && strings.EqualFold(domain, requestDomain)
+}
+
+// isMirrored reports whether an upstream serves repo, which must already be resolved.
+func (s *server) isMirrored(repo string) bool {
+	_, ok := s.Mirror.Resolve("", repo)
+	return ok
+}
+
+// withHostPrefixRewrite serves /HOST/v2/... as /v2/HOST/... if HOST is an upstream. Some clients put
+// the path of a mirror's URL before /v2.
+func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if u, host := s.moveHostIntoRepoName(r.URL); u != nil {
+			r = r.WithContext(auth.WithService(r.Context(), host))
+			r.URL = u
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and returns nil for any other URL.
+func (s *server) moveHostIntoRepoName(u *url.URL) (_ *url.URL, host string) {
+	if strings.HasPrefix(u.Path, "/v2/") {
+		return nil, ""
+	}
+	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
+	host = oci.EscapeHost(host)
+	if !found || (rest != "" && rest[0] != '/') || !s.isHostPrefix(host) {
+		return nil, ""
+	}
+	moved := *u
+	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
+		rest = "/" + host + rest
+	}
+	moved.Path = "/v2" + rest
+	moved.RawPath = ""
+	if !hasOnlyAllowedEscapes(u, true, false) {
+		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
+	}
+	return &moved, host
+}
+
+// checkSenderIsOtherMesh refuses a request that this mesh has sent to an upstream, whose address leads back here. Any
+// answer would be taken for the upstream's: a 404 for a deletion, and the mesh's own repositories for images to copy.
+func (s *server) checkSenderIsOtherMesh(w http.ResponseWriter, r *http.Request) error {
+	passed := oci.Passed(r.Context())
+	if len(passed) == 0 || passed[len(passed)-1] != s.Catalog.Cluster().ID {
+		return nil
+	}
+
+	w.Header().Set(oci.OwnMeshHeader, "true")
+	return oci.ErrConflict.Because("the request came from this mesh itself: the address of one of its upstreams leads back to it")
 }

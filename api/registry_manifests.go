@@ -3,8 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"errors"
-	"io"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -14,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // maxTagsPerRequest limits the tags that one push sets. The specification requires at least 10.
@@ -32,8 +29,8 @@ func (s *server) isUse(r *http.Request) bool {
 		return false
 	}
 	account := requestStateFrom(r).accountName
-	if s.OnPull == nil || account == "" {
-		return s.OnPull != nil
+	if account == "" {
+		return true
 	}
 	current, _ := s.currentHousekeeping()
 	return !slices.Contains(current.IgnorePullsBy, account)
@@ -59,7 +56,7 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 		if err != nil {
 			return err
 		}
-		if mediaType, body, ok := s.mirror.UnstoredManifest(repo, d); ok {
+		if mediaType, body, ok := s.Mirror.UnstoredManifest(repo, d); ok {
 			w.Header().Set("Content-Type", mediaType)
 			return serveBytes(w, r, d, body)
 		}
@@ -84,7 +81,7 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 	case r.Method == http.MethodHead:
 		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}
-	content, _, err := s.blobs.OpenSized(r.Context(), m.Digest, m.Size, s.blobs.Open)
+	content, _, err := s.Blobs.OpenSized(r.Context(), m.Digest, m.Size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
@@ -99,9 +96,9 @@ func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo st
 	isFromMesh := len(oci.Passed(r.Context())) > 0 || strings.HasPrefix(r.UserAgent(), "flotilla/")
 	var warning string
 	if !isFromMesh && oci.AttachedTo(ref.Tag) != "" {
-		d, warning, err = s.mirror.Attachment(r.Context(), repo, ref.Tag)
+		d, warning, err = s.Mirror.Attachment(r.Context(), repo, ref.Tag)
 	} else {
-		d, warning, err = s.mirror.Manifest(r.Context(), repo, ref)
+		d, warning, err = s.Mirror.Manifest(r.Context(), repo, ref)
 	}
 	if warning != "" {
 		addWarningHeader(w, warning)
@@ -182,7 +179,7 @@ func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 // deleteReference deletes a tag, or a manifest with all its tags. The caller must have authorized
 // the request.
 func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference) (everywhere bool, err error) {
-	if err := s.deleter.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r)); err != nil {
+	if err := s.Admin.Deleter.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r)); err != nil {
 		return false, err
 	}
 	previous := s.lookupPreviousTarget(r, repo, ref)
@@ -263,36 +260,6 @@ func readManifestBody(r *http.Request) ([]byte, error) {
 	return body, err
 }
 
-// limitManifestReads returns a wrapper that charges r for each read of a large manifest.
-func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) metadata.BodyReader {
-	lease := &requestStateFrom(r).lease
-	return func(read metadata.BodyReader) metadata.BodyReader {
-		return func(ctx context.Context, d digest.Digest) ([]byte, error) {
-			if !lease.TryGrow(oci.MaxManifest) {
-				return nil, newOverloadError()
-			}
-			defer lease.Shrink(oci.MaxManifest)
-			return read(ctx, d)
-		}
-	}
-}
-
-// newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
-// the wrong size.
-func newBodyReader(catalog *metadata.Catalog, blobs fullBlobs, repo string) metadata.BodyReader {
-	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-		stored, err := catalog.ManifestHere(repo, d)
-		if err != nil {
-			return nil, 0, err
-		}
-		content, size, err := blobs.OpenSized(ctx, d, stored.Size, blobs.Open)
-		if errors.Is(err, oci.ErrBlobUnknown) {
-			err = oci.ErrManifestBlobUnknown.Because("no node holds the manifest %s: push it again", d)
-		}
-		return content, size, err
-	})
-}
-
 // parseTagParams returns the distinct values of the query parameter tag.
 func parseTagParams(r *http.Request) ([]string, error) {
 	var tags []string
@@ -315,4 +282,12 @@ func appendUniqueTag(tags []string, tag string) []string {
 		return tags
 	}
 	return append(slices.Clip(tags), tag)
+}
+
+// reportDeleted records that a client has deleted the blob or manifest d. The deletion is
+// committed, so an error is only logged.
+func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
+	if err := s.Admin.Broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
+		s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
+	}
 }

@@ -3,85 +3,41 @@ package api
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"sort"
 	"strings"
 
-	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Mirror serves the repositories of upstream registries under the local names HOST/NAME.
-type Mirror interface {
-	// Resolve maps name in the registry host to a local repository name. An empty host means that
-	// the client named no registry. ok is false if no upstream serves the name. Resolving the
-	// returned name gives the same repository again.
-	Resolve(host, name string) (repo string, ok bool)
-	// Pushes returns nil if clients may push to the mirrored repository.
-	Pushes(repo string) error
-	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
-	// manifest. If the upstream could not confirm a cached result, warning gives its age.
-	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
-	// Tags returns all tags of a mirrored repository in byte order, and Referrers all manifests
-	// whose subject is the given digest. If the upstream could not be asked, both return only local
-	// results and set warning.
-	Tags(ctx context.Context, repo string) (tags []string, warning string, err error)
-	Referrers(ctx context.Context, repo string, of digest.Digest) (list []v1.Descriptor, warning string, err error)
-	// Blob returns the size of a blob in a mirrored repository.
-	Blob(ctx context.Context, repo string, d digest.Digest) (size int64, err error)
-	// HasHere reports whether a locally stored manifest of the mirrored repository refers to the
-	// blob. It never contacts the upstream.
-	HasHere(ctx context.Context, repo string, d digest.Digest) bool
-	// Missing returns the blobs of a mirrored image that are not linked in its repository.
-	Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor
-	// Open opens a blob that Blob has found. The blob can be read while it is still being
-	// downloaded.
-	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
-}
-
 // noteIfRuntimePull recognizes a container runtime by the ns parameter. Tools that only look at manifests send none.
 func (s *server) noteIfRuntimePull(r *http.Request, repo string, d digest.Digest) {
 	if namespaceParam(r) != "" && s.isMirrored(repo) {
-		s.mirror.NoteRuntimePull(r.Context(), repo, d)
+		s.Mirror.NoteRuntimePull(r.Context(), repo, d)
 	}
 }
 
 // markUncached sets Uncached in the descriptions of mirrored images.
 func (s *server) markUncached(ctx context.Context, infos map[ImageID][]*admin.TagInfo) {
 	mirrored := slices.DeleteFunc(slices.Collect(maps.Keys(infos)), func(image ImageID) bool { return !s.isMirrored(image.Repository) })
-	for image, isUncached := range s.mirror.FindUncached(ctx, mirrored) {
+	for image, isUncached := range s.Mirror.FindUncached(ctx, mirrored) {
 		for _, info := range infos[image] {
 			info.Uncached = isUncached
 		}
 	}
 }
 
-// noMirror is the Mirror of a registry without upstreams.
-type noMirror struct{ Mirror }
-
-// Resolve implements Mirror. It matches nothing, so the other methods are never called.
-func (noMirror) Resolve(string, string) (string, bool) { return "", false }
-
-// isMirrored reports whether an upstream serves repo, which must already be resolved.
-func (s *server) isMirrored(repo string) bool {
-	_, ok := s.mirror.Resolve("", repo)
-	return ok
-}
-
 // needsLinkForPush reports whether repo is a mirrored repository that accepts pushes, and lacks a
 // fresh link to d that a pushed manifest could rely on.
 func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
-	if !s.isMirrored(repo) || s.mirror.Pushes(repo) != nil {
+	if !s.isMirrored(repo) || s.Mirror.Pushes(repo) != nil {
 		return false
 	}
 	link, err := s.Catalog.BlobHere(repo, d)
@@ -91,7 +47,7 @@ func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
 // acceptsTagOn reports whether mirroring lets a client point a tag at the stored manifest d, as the
 // undo of a deletion does. That needs a repository that accepts pushes, and links all blobs of d.
 func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest) bool {
-	return !s.isMirrored(repo) || (s.mirror.Pushes(repo) == nil && len(s.mirror.Missing(ctx, repo, d)) == 0)
+	return !s.isMirrored(repo) || (s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0)
 }
 
 // linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream content. The
@@ -107,7 +63,7 @@ func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest
 		}
 	}
 	for _, child := range m.Children {
-		for _, b := range s.mirror.Missing(r.Context(), repo, child.Digest) {
+		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
 			switch err := s.linkCachedBlob(r, repo, b.Digest); {
 			case errors.Is(err, oci.ErrBlobUnknown):
 				return oci.ErrManifestBlobUnknown.Because("the mesh has the manifest %s of this index, but not its layers: push that image under a tag first", child.Digest)
@@ -126,7 +82,7 @@ func (s *server) linkCachedImages(r *http.Request, images []publishedImage) erro
 		if !s.isMirrored(image.repo) {
 			continue
 		}
-		for _, b := range s.mirror.Missing(r.Context(), image.repo, image.digest) {
+		for _, b := range s.Mirror.Missing(r.Context(), image.repo, image.digest) {
 			if err := s.linkCachedBlob(r, image.repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 				return err
 			}
@@ -140,18 +96,18 @@ func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) e
 	if !s.needsLinkForPush(repo, d) {
 		return nil
 	}
-	return s.copyMirroredBlob(r, repo, repo, d, s.blobs.Open)
+	return s.copyMirroredBlob(r, repo, repo, d, s.Blobs.Open)
 }
 
 // copyMirroredBlob stores a blob of the mirrored repository from as if r had uploaded it to the repository to.
 // open decides whether the upstream may supply the content.
 func (s *server) copyMirroredBlob(r *http.Request, from, to string, d digest.Digest, open openBlobFunc) error {
 	ctx := r.Context()
-	size, err := s.mirror.Blob(ctx, from, d) // the blob must belong to from: knowing a digest grants no access
+	size, err := s.Mirror.Blob(ctx, from, d) // the blob must belong to from: knowing a digest grants no access
 	if err != nil {
 		return err
 	}
-	content, size, err := s.blobs.OpenSized(ctx, d, size, open)
+	content, size, err := s.Blobs.OpenSized(ctx, d, size, open)
 	if err != nil {
 		return err
 	}
@@ -178,7 +134,7 @@ func paginate[T any](all []T, p metadata.Page, key func(T) string) (l metadata.L
 // listMirroredTags returns one page of the tags of a mirrored repository, and passes any warning from the
 // mirror on in a response header.
 func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
-	all, warning, err := s.mirror.Tags(r.Context(), repo)
+	all, warning, err := s.Mirror.Tags(r.Context(), repo)
 	if err != nil {
 		return l, err
 	}
@@ -192,7 +148,7 @@ func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo s
 // and filtered by artifactType unless that is empty. It passes any warning from the mirror on in a response
 // header.
 func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, subject digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
-	list, warning, err := s.mirror.Referrers(r.Context(), repo, subject)
+	list, warning, err := s.Mirror.Referrers(r.Context(), repo, subject)
 	if err != nil {
 		return l, err
 	}
@@ -204,68 +160,13 @@ func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, r
 	return paginate(all, p, func(d v1.Descriptor) string { return d.Digest.String() }), nil
 }
 
-// withHostPrefixRewrite serves /HOST/v2/... as /v2/HOST/... if HOST is an upstream. Some clients put
-// the path of a mirror's URL before /v2.
-func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u, host := s.moveHostIntoRepoName(r.URL); u != nil {
-			r = r.WithContext(auth.WithService(r.Context(), host))
-			r.URL = u
-		}
-		h.ServeHTTP(w, r)
-	})
-}
-
-// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and returns nil for any other URL.
-func (s *server) moveHostIntoRepoName(u *url.URL) (_ *url.URL, host string) {
-	if strings.HasPrefix(u.Path, "/v2/") {
-		return nil, ""
-	}
-	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
-	host = oci.EscapeHost(host)
-	if !found || (rest != "" && rest[0] != '/') || !s.isHostPrefix(host) {
-		return nil, ""
-	}
-	moved := *u
-	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
-		rest = "/" + host + rest
-	}
-	moved.Path = "/v2" + rest
-	moved.RawPath = ""
-	if !hasOnlyAllowedEscapes(u, true, false) {
-		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
-	}
-	return &moved, host
-}
-
-// isPublicMirrorRead reports whether r reads a mirrored repository that anonymous clients may read.
-// The credentials of such a request are ignored. Clients send their upstream credentials to its
-// mirrors too, where they would be invalid, and a challenge would prompt other clients to send
-// theirs.
-func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
-	repo := mux.Vars(r)["name"]
-	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
-}
-
 // markSyncsBehind tells the syncs of repos that a client has deleted something there. Otherwise they would stay
 // current, and allow a take-over. The deletion is committed, so an error is only logged.
 func (s *server) markSyncsBehind(ctx context.Context, repos ...string) {
 	if !slices.ContainsFunc(repos, s.isMirrored) {
 		return
 	}
-	if err := s.mirror.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
+	if err := s.Mirror.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
 		s.Log.Warn("could not mark the syncs as behind after a deletion", "error", err)
 	}
-}
-
-// checkSenderIsOtherMesh refuses a request that this mesh has sent to an upstream, whose address leads back here. Any
-// answer would be taken for the upstream's: a 404 for a deletion, and the mesh's own repositories for images to copy.
-func (s *server) checkSenderIsOtherMesh(w http.ResponseWriter, r *http.Request) error {
-	passed := oci.Passed(r.Context())
-	if len(passed) == 0 || passed[len(passed)-1] != s.Catalog.Cluster().ID {
-		return nil
-	}
-
-	w.Header().Set(oci.OwnMeshHeader, "true")
-	return oci.ErrConflict.Because("the request came from this mesh itself: the address of one of its upstreams leads back to it")
 }

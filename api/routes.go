@@ -95,7 +95,7 @@ func (s *server) listAdminRoutes() []routeRow {
 	return []routeRow{
 		{SiteListRoute, sitelist.ListPath, methodHandlers{"GET": s.requireSite(s.pollSiteList)}},
 		{siteReportRoute, sitelist.ReportPath, methodHandlers{"PUT": s.requireSite(s.putSiteReport)}},
-		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.requireFleet(s.enrolSite)}},
+		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.enrolSite}},
 
 		{"health", "/healthz", methodHandlers{"GET": s.getLiveness}},
 		{"ready", "/readyz", methodHandlers{"GET": s.getReadiness}},
@@ -127,21 +127,21 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"tags", "/flotilla/v1/undelete?repo={name}&ref={reference}", methodHandlers{
 			"GET": s.requireActionOrOperator(auth.List, s.previewUndelete), "POST": s.requireActionOrOperator(auth.Push, s.undelete),
 		}},
-		{"admin", "/flotilla/v1/retention", methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireRetention(s.getRetentionStatus))}},
-		{"admin", "/flotilla/v1/retention/confirm", methodHandlers{"POST": s.requireAdmin(s.requireRetention(s.confirmRetention))}},
+		{"admin", "/flotilla/v1/retention", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getRetentionStatus)}},
+		{"admin", "/flotilla/v1/retention/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmRetention)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}/drain", methodHandlers{"PUT": s.requireAdmin(s.drainMember), "DELETE": s.requireAdmin(s.cancelDrain)}},
 		{"admin", "/flotilla/v1/failover", methodHandlers{
 			"GET": s.requireFailoverOperator(s.getFailover), "POST": s.requireFailoverOperator(s.startFailover),
 		}},
-		{"admin", "/flotilla/v1/secrets", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireSecrets(s.getSecretStatus))}},
-		{"admin", "/flotilla/v1/secrets/theft", methodHandlers{"POST": s.requireAdmin(s.requireSecrets(s.declareTheft))}},
-		{"admin", "/flotilla/v1/secrets/accepted", methodHandlers{"POST": s.requireAdmin(s.requireSecrets(s.acceptSecrets))}},
+		{"admin", "/flotilla/v1/secrets", methodHandlers{"GET": s.requireAdminOrAuditor(s.getSecretStatus)}},
+		{"admin", "/flotilla/v1/secrets/theft", methodHandlers{"POST": s.requireAdmin(s.declareTheft)}},
+		{"admin", "/flotilla/v1/secrets/accepted", methodHandlers{"POST": s.requireAdmin(s.acceptSecrets)}},
 		{"admin", "/flotilla/v1/broken", methodHandlers{"GET": s.requireAdminOrAuditor(s.listBrokenImages)}},
 		{"admin", "/flotilla/v1/broken/rollback", methodHandlers{"POST": s.requireAdmin(s.rollBackTag)}},
 		{"admin", "/flotilla/v1/blocks", methodHandlers{
-			"GET": s.requireAdminUnlessOpen(s.requireBlocks(s.listBlocks)), "POST": s.requireAdmin(s.requireBlocks(s.addBlock)),
-			"DELETE": s.requireAdmin(s.requireBlocks(s.removeBlock)),
+			"GET": s.requireAdminUnlessOpen(s.listBlocks), "POST": s.requireAdmin(s.addBlock),
+			"DELETE": s.requireAdmin(s.removeBlock),
 		}},
 		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdminOrAuditor(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
 		{"admin", "/flotilla/v1/gc/untagged", methodHandlers{"PUT": s.requireAdmin(s.setUntaggedRetention)}},
@@ -153,11 +153,11 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/diagnostics", methodHandlers{"POST": s.requireAdmin(s.sendDiagnostics)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.allowResume(backupTransfers, s.streamBackup))}},
 		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
-		{"admin", "/flotilla/v1/bucket", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.getBucket))}},
-		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.listBucketBlobs))}},
-		{"admin", "/flotilla/v1/bucket/check", methodHandlers{"POST": s.requireAdmin(s.requireBucketSupport(s.checkBucket))}},
+		{"admin", "/flotilla/v1/bucket", methodHandlers{"GET": s.requireAdminOrAuditor(s.getBucket)}},
+		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdminOrAuditor(s.listBucketBlobs)}},
+		{"admin", "/flotilla/v1/bucket/check", methodHandlers{"POST": s.requireAdmin(s.checkBucket)}},
 		{"admin", "/flotilla/v1/bucket/saves", methodHandlers{
-			"POST": s.requireAdmin(s.requireBucketSupport(s.beginBucketSave)), "PUT": s.requireAdmin(s.requireBucketSupport(s.continueBucketSave)),
+			"POST": s.requireAdmin(s.beginBucketSave), "PUT": s.requireAdmin(s.continueBucketSave),
 		}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.allowResume(restoreTransfers, s.restoreBackup))}},
 		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{
@@ -171,12 +171,12 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/transfer", methodHandlers{
 			"GET": s.requireOwnTransfer(getTransfer), "POST": s.requireOwnTransfer(resumeTransfer), "DELETE": s.requireOwnTransfer(cancelTransfer),
 		}},
-		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume(exportTransfers, s.exportBundle))}},
-		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume(importTransfers, s.importBundle))}},
-		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireAdminAndBundleSupport(s.getInventory)}},
-		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.ensureSigningKey)}},
+		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminOrAuditor(s.allowResume(exportTransfers, s.exportBundle))}},
+		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminOrAuditor(s.allowResume(importTransfers, s.importBundle))}},
+		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireAdminOrAuditor(s.getInventory)}},
+		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdminOrAuditor(s.ensureSigningKey)}},
 		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{
-			"GET": s.requireAdminAndBundleSupport(s.listTrustedKeys), "PUT": s.requireAdminAndBundleSupport(s.trustKey), "DELETE": s.requireAdminAndBundleSupport(s.distrustKey),
+			"GET": s.requireAdminOrAuditor(s.listTrustedKeys), "PUT": s.requireAdminOrAuditor(s.trustKey), "DELETE": s.requireAdminOrAuditor(s.distrustKey),
 		}},
 		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireManager(s.listAccounts), "POST": s.requireManager(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireManager(s.removeAccount)}},
@@ -204,7 +204,7 @@ func (s *server) listAdminRoutes() []routeRow {
 			"GET": s.requireFleetAdmin(http.StatusOK, s.describeSite), "DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSite),
 		}},
 		{"admin", "/flotilla/v1/site-losses", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.previewSiteLosses)}},
-		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireOperatorOr(s.allowForecast, s.requireFleet(s.forecastCost))}},
+		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireOperatorOr(s.allowForecast, s.forecastCost)}},
 		{"admin", "/flotilla/v1/site-inventory", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.recordSiteInventory)}},
 		{"admin", "/flotilla/v1/site-pause", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.pauseSites)}},
 		{"admin", "/flotilla/v1/site-resume", methodHandlers{
@@ -213,7 +213,7 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/site-trust", methodHandlers{
 			"GET": s.requireFleetAdmin(http.StatusOK, s.getSiteTrust), "PATCH": s.requireFleetAdmin(http.StatusOK, s.editSiteTrust),
 		}},
-		{"where", "/flotilla/v1/site-where?repo={name}&ref={reference}", methodHandlers{"GET": s.requireAuditorOrPusher(s.requireFleet(s.locateImageAtSites))}},
+		{"where", "/flotilla/v1/site-where?repo={name}&ref={reference}", methodHandlers{"GET": s.requireAuditorOrPusher(s.locateImageAtSites)}},
 		{"admin", "/flotilla/v1/site-tokens", methodHandlers{
 			"GET": s.requireFleetAdmin(http.StatusOK, s.listSiteTokens), "POST": s.requireFleetAdmin(http.StatusCreated, s.addSiteToken),
 		}},
@@ -242,12 +242,12 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/syncs/run", methodHandlers{"POST": s.requireAdmin(s.runSync)}},
 		{"status", "/flotilla/v1/syncs/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getSyncStatus)}},
 		{"admin", "/flotilla/v1/webhooks", methodHandlers{
-			"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.listWebhooks)), "POST": s.requireAdmin(s.requireWebhooks(s.addWebhook)),
-			"PATCH": s.requireAdmin(s.editWebhook), "DELETE": s.requireAdmin(s.requireWebhooks(s.removeWebhook)),
+			"GET": s.requireAdminUnlessOpen(s.listWebhooks), "POST": s.requireAdmin(s.addWebhook),
+			"PATCH": s.requireAdmin(s.editWebhook), "DELETE": s.requireAdmin(s.removeWebhook),
 		}},
 		{"admin", "/flotilla/v1/webhooks/replay", methodHandlers{"POST": s.requireAdmin(s.replayWebhook)}},
-		{"admin", "/flotilla/v1/webhooks/test", methodHandlers{"POST": s.requireAdmin(s.requireWebhooks(s.testWebhook))}},
-		{"status", "/flotilla/v1/webhooks/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireWebhooks(s.getWebhookStatus))}},
+		{"admin", "/flotilla/v1/webhooks/test", methodHandlers{"POST": s.requireAdmin(s.testWebhook)}},
+		{"status", "/flotilla/v1/webhooks/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getWebhookStatus)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/passwords", methodHandlers{"DELETE": s.requireAdmin(s.revokePasswords)}},
 		{"admin", "/flotilla/v1/blocked-names", methodHandlers{"POST": s.requireAdmin(s.blockName), "DELETE": s.requireAdmin(s.unblockName)}},
 		{"admin", "/flotilla/v1/released-names", methodHandlers{"POST": s.requireAdmin(s.releaseNames)}},
@@ -331,7 +331,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		switch {
 		case err == nil || w.status != 0:
 		case route == pageRoute:
-			s.writeErrorPage(w, r, err)
+			s.errorPage(w, r, err)
 		default:
 			err = s.explainRefusedChange(r, route, err)
 			writeError(w, err)
@@ -505,3 +505,18 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 		_ = handler.Handle(r.Context(), record)
 	}
 }
+
+// loginPath is the path of the login page and the target of its form.
+const loginPath = "/login"
+
+// These are the names of the browser routes. pageRoute responds with HTML even for errors.
+const (
+	pageRoute    = "web"
+	webFileRoute = "web file"
+)
+
+// These are the paths of the page of releases, and of the form that rolls one back.
+const (
+	releasesPagePath = "/releases"
+	rollbackFormPath = releasesPagePath + "/rollback"
+)
