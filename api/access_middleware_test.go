@@ -468,7 +468,7 @@ func TestDeltaBaseMustBeReadable(t *testing.T) {
 		n.stock(t, "team-b/shared", "v1")
 
 		cfg := n.cfg
-		cfg.Deltas = func(w http.ResponseWriter, _ *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool) bool {
+		cfg.Deltas = func(w http.ResponseWriter, _ *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool, _ oci.BlobOpener) bool {
 			w.Header().Set("Base", fmt.Sprint(readable(base)))
 			return false
 		}

@@ -120,7 +120,7 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	ctx := r.Context()
 	progress.BeginWait(ctx, "copying "+d.String()+" from the upstream", maxRestoreStepTime)
 	return s.copyMirroredBlob(r, plan.from, plan.to, d, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-		return s.Mirror.Open(ctx, plan.from, d)
+		return s.Mirror.Open(ctx, plan.from, d, oci.Read{})
 	})
 }
 

@@ -5,25 +5,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// levelUpstreams is the feature level that introduced mirroring. Older nodes treat an upstream's
-// repositories as the mesh's own: they accept pushes there, and cannot serve mirrored blobs.
-const levelUpstreams = 6
-
-// CheckUpstreamLevel returns ErrUnsupported while a member is too old to mirror upstreams.
-func CheckUpstreamLevel(c *metadata.Catalog) error {
-	return CheckLevelForUpstreams(MeshLevel(c))
-}
-
-// CheckLevelForUpstreams is CheckUpstreamLevel for a mesh at the given feature level.
-func CheckLevelForUpstreams(level uint32) error {
-	if level < levelUpstreams {
-		return oci.ErrUnsupported.Because("upstreams can be added only once all members run %s", oci.DescribeLevel(levelUpstreams))
-	}
-	return nil
-}
 
 // listUpstreams handles GET /flotilla/v1/upstreams.
 func (s *server) listUpstreams(w http.ResponseWriter, r *http.Request) error {

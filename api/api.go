@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -55,8 +56,10 @@ type Config struct {
 
 	// Deltas tries to serve a GET of the blob d as a delta. It does so only if the client requests a
 	// delta and readable allows the base blob. Otherwise it returns false, and the blob is sent
-	// whole.
-	Deltas func(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool
+	// whole. It calls open if this node lacks the blob.
+	Deltas func(
+		w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool, open oci.BlobOpener,
+	) bool
 
 	// Fleet serves and manages the sites that follow this mesh.
 	Fleet Fleet

@@ -20,6 +20,8 @@ type Blobs interface {
 	// not to exist, and ErrUnavailable if that cannot be determined. A blob on the local disk
 	// implements syscall.Conn, so that it can be sent with sendfile.
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	// OpenFor is Open for a reader that says what it wants.
+	OpenFor(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
 	// Put stores r durably as the blob d. A negative size means unknown. Content that does not match
 	// is discarded, with ErrDigestInvalid or ErrSizeInvalid.
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
@@ -89,7 +91,7 @@ type Mirror interface {
 	Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor
 	// Open opens a blob that Blob has found. The blob can be read while it is still being
 	// downloaded.
-	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	Open(ctx context.Context, repo string, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
 
 	// Attachment resolves a signature's tag, and presumes it absent while the upstream fails. It then returns
 	// a warning with the error.

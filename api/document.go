@@ -39,15 +39,6 @@ func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority
 	return document.CheckForNewMesh(ctx, text, a, featureSections)
 }
 
-// MeshLevel returns the highest feature level that all members support.
-func MeshLevel(c *metadata.Catalog) uint32 {
-	level := uint32(metadata.FeatureLevel)
-	for _, m := range c.Members() {
-		level = min(level, m.Level)
-	}
-	return level
-}
-
 // KeepDeleted returns the setting keepDeleted, or 0 if it has its default.
 func KeepDeleted(from settings.Reader) (time.Duration, error) {
 	h, err := document.LoadHousekeeping(from)

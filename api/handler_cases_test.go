@@ -311,6 +311,10 @@ func (b fakeMeshBlobs) Put(ctx context.Context, d digest.Digest, size int64, con
 	return b.Blobs.Put(ctx, d, size, content)
 }
 
+func (b fakeMeshBlobs) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return b.Open(ctx, d)
+}
+
 func (b fakeMeshBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if err := b.mesh.call("ReadBlob", d); err != nil {
 		return nil, 0, err
@@ -371,7 +375,7 @@ func (f fakeMeshMirror) Blob(_ context.Context, repo string, d digest.Digest) (i
 	return 0, oci.ErrBlobUnknown
 }
 
-func (f fakeMeshMirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (f fakeMeshMirror) Open(ctx context.Context, repo string, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
 	if err := f.mesh.call("Open", repo, d); err != nil {
 		return nil, 0, err
 	}

@@ -31,6 +31,10 @@ type seekableReader struct {
 	io.Closer
 }
 
+func (b failingBlobs) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return b.Open(ctx, d)
+}
+
 func (b failingBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	content, size, err := b.Blobs.Open(ctx, d)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // wait far longer for a body than for headers: containerd 2.3 gives those 30 s. So the headers leave first.
 
 // openForResponse opens a blob. If its delta is slow to begin, it returns content whose first Read waits for that.
-func (s *server) openForResponse(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
+func (s *server) openForResponse(ctx context.Context, blob oci.Descriptor, read oci.Read, open openForFunc) (io.ReadSeekCloser, error) {
 	first := read
 	first.WantsPendingNotice = true
 	content, err := s.openBlob(ctx, blob, first, open)

@@ -25,12 +25,12 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	repo, open := mux.Vars(r)["name"], s.Blobs.Open
+	repo, open := mux.Vars(r)["name"], s.Blobs.OpenFor
 	var link metadata.Blob
 	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
 		link.Size, err = s.Mirror.Blob(r.Context(), repo, d)
-		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-			return s.Mirror.Open(ctx, repo, d)
+		open = func(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
+			return s.Mirror.Open(ctx, repo, d, read)
 		}
 	} else {
 		link, err = s.Catalog.Blob(r.Context(), repo, d)
@@ -90,22 +90,27 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	return serveContent(w, r, d, content)
 }
 
+// openForFunc opens a blob for a reader that says what it wants.
+type openForFunc = func(context.Context, digest.Digest, oci.Read) (io.ReadSeekCloser, int64, error)
+
 // openBlob passes read to open, and checks the size of the content.
-func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
-	content, _, err := s.Blobs.OpenSized(oci.WithRead(ctx, blob.Digest, read), blob.Digest, blob.Size, open)
+func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Read, open openForFunc) (io.ReadSeekCloser, error) {
+	openForRead := func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+		return open(ctx, d, read)
+	}
+	content, _, err := s.Blobs.OpenSized(ctx, blob.Digest, blob.Size, openForRead)
 	return content, err
 }
 
 // serveDelta answers r with a delta if it can. A delta needs the whole blob, so it may call open. An error of that is
 // the answer, as it would be without a delta: the client then asks for a delta again, and a failing upstream is asked once.
 func (s *server) serveDelta(
-	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, read oci.Read, readable func(digest.Digest) bool, open openBlobFunc,
+	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, read oci.Read, readable func(digest.Digest) bool, open openForFunc,
 ) (isServed, wasOpened bool, openErr error) {
 	if r.Header["A-Im"] == nil {
 		return false, false, nil
 	}
-	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
-		_, forDelta := oci.TakeRead(ctx, blob.Digest)
+	openWhole := func(ctx context.Context, forDelta oci.Read) (io.ReadCloser, error) {
 		whole := oci.Read{Repository: read.Repository, IsPassive: read.IsPassive, IsPatient: forDelta.IsPatient, IsUrgent: forDelta.IsUrgent}
 		content, err := s.openBlob(ctx, blob, whole, open)
 		wasOpened = err == nil
@@ -113,8 +118,8 @@ func (s *server) serveDelta(
 			openErr = err
 		}
 		return content, err
-	})
-	if s.Deltas(w, r.WithContext(ctx), blob.Digest, blob.Size, readable) {
+	}
+	if s.Deltas(w, r, blob.Digest, blob.Size, readable, openWhole) {
 		return true, wasOpened, nil
 	}
 	return false, wasOpened, openErr

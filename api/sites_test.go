@@ -36,6 +36,10 @@ type heldBlobs struct {
 	release chan struct{}
 }
 
+func (b heldBlobs) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return b.Open(ctx, d)
+}
+
 func (b heldBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	select {
 	case <-b.release:

@@ -114,9 +114,13 @@ func (b *Blobs) Close() {
 
 // Open returns the blob d: either the local file, or a copy that grows while it is downloaded from
 // other nodes. ErrBlobUnknown means that every member denied having the blob, and ErrUnavailable
-// that some could not be asked. ctx may say what the reader wants, see oci.Read.
+// that some could not be asked.
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	ctx, read := oci.TakeRead(ctx, d)
+	return b.OpenFor(ctx, d, oci.Read{})
+}
+
+// OpenFor is Open for a reader that says what it wants.
+func (b *Blobs) OpenFor(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
 	return b.downloads.Open(ctx, d, read)
 }
 
@@ -125,7 +129,7 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
 	b.reconciler.NotePush(d)
 	key := rand.Text()
-	if err := b.local.Put(ctx, d, size, b.withStaging(ctx, key, d, r)); err != nil {
+	if err := b.local.Put(ctx, d, size, b.withStaging(ctx, key, "", d, r)); err != nil {
 		b.stagedUploads.abort(key)
 		return err
 	}
@@ -144,9 +148,8 @@ func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
 
 // Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
-	ctx, read := oci.TakeRead(ctx, d)
 	b.reconciler.NotePush(d) // a mirrored blob is only cached until it is linked
-	download := func() error { return b.downloads.Repair(ctx, d, read, CauseRepair) }
+	download := func() error { return b.downloads.Repair(ctx, d, oci.Read{}, CauseRepair) }
 	if err := oci.AwaitRoom(ctx, "", 0, download(), download); err != nil {
 		return fmt.Errorf("copy blob: %w", peers.AsOCIError(err))
 	}

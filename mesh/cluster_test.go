@@ -448,7 +448,14 @@ func contentFor(t *testing.T, n int, fits func(digest.Digest) bool) ([]byte, dig
 
 // read opens d at p and returns all of it.
 func (p *member) read(ctx context.Context, d digest.Digest) ([]byte, error) {
-	f, size, err := p.blobs.Open(ctx, d)
+	return p.readFor(ctx, d, oci.Read{})
+}
+
+// inApp is the read of a client that pulls from the repository app.
+var inApp = oci.Read{Repository: "app"}
+
+func (p *member) readFor(ctx context.Context, d digest.Digest, read oci.Read) ([]byte, error) {
+	f, size, err := p.blobs.OpenFor(ctx, d, read)
 	if err != nil {
 		return nil, err
 	}

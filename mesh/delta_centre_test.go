@@ -183,7 +183,7 @@ func (q *siteRequest) send(t *testing.T, node *member) *siteRequest {
 	go func() {
 		defer close(q.done)
 		defer cancel()
-		node.blobs.ServeDelta(teeWriter{httptest.NewRecorder(), &q.body}, r, digest.FromBytes(q.blob), int64(len(q.blob)), mayPull)
+		node.blobs.ServeDelta(teeWriter{httptest.NewRecorder(), &q.body}, r, digest.FromBytes(q.blob), int64(len(q.blob)), mayPull, nil)
 	}()
 	return q
 }

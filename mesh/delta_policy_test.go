@@ -38,7 +38,7 @@ func TestBackgroundCopiesAskForSmallestDelta(t *testing.T) {
 		var fetching sync.WaitGroup
 		for _, ship := range ships {
 			fetching.Go(func() {
-				if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
+				if err := ship.blobs.Fetch(t.Context(), "", u.d2()); err != nil {
 					t.Error(err)
 				}
 			})

@@ -153,7 +153,7 @@ func newBalancer(t *testing.T, size int, nodes func() []*member) *balancer {
 	srv := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := nodes()[int(requests.Add(1))%len(nodes())]
 		d := digest.Digest(r.URL.Query().Get("digest"))
-		if p.blobs.ServeDelta(w, r, d, int64(size), func(digest.Digest) bool { return true }) {
+		if p.blobs.ServeDelta(w, r, d, int64(size), func(digest.Digest) bool { return true }, nil) {
 			return
 		}
 		f, _, err := p.blobs.Open(r.Context(), d)
@@ -184,7 +184,7 @@ func (b *balancer) importBlob(ctx context.Context, site *member, d digest.Digest
 	job.NoteClient(!isHurried)
 	job.SetAwaited(isHurried)
 	defer b.addDemand(d, &job)()
-	return site.blobs.Import(ctx, d, false, func() {})
+	return site.blobs.Import(ctx, d, oci.Read{}, false, func() {})
 }
 
 // meteredBalancer is a balancer behind a link whose bytes count.

@@ -16,6 +16,8 @@ import (
 // Local is this node's blob store. disk.Store implements it.
 type Local interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	// Peek is Open, but does not mark the blob as used.
+	Peek(d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error)
 	Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error)

@@ -25,7 +25,7 @@ func (c *imageCluster) pullWithRetries(p *member, timeout, pause time.Duration) 
 	const maxAttempts = 20
 	isComplete := make([]bool, len(c.layers))
 	for range maxAttempts {
-		ctx, cancel := context.WithTimeout(oci.WithRequestRepository(c.t.Context(), "app"), timeout)
+		ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 		var requests errgroup.Group
 		requests.SetLimit(3)
 		for i, layer := range c.layers {
@@ -33,7 +33,7 @@ func (c *imageCluster) pullWithRetries(p *member, timeout, pause time.Duration) 
 				if isComplete[i] || ctx.Err() != nil {
 					return nil
 				}
-				_, err := p.read(ctx, digest.FromBytes(layer))
+				_, err := p.readFor(ctx, digest.FromBytes(layer), inApp)
 				isComplete[i] = err == nil
 				return err
 			})
@@ -77,14 +77,15 @@ func TestRetryingClientsKeepTheQueue(t *testing.T) {
 
 // readPart requests a layer at p from off to its end, and closes the response after length bytes.
 func (p *member) readPart(ctx context.Context, layer []byte, off, length int) error {
-	ctx, cancel := context.WithCancel(oci.WithRequestRepository(ctx, "app"))
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	d := digest.FromBytes(layer)
+	read := inApp
 	if off > 0 { // a range of all bytes counts as a request for the whole blob
 		rest := oci.PartialRead{Size: int64(len(layer)), Ranges: oci.RangeSet{span(off, len(layer)-off)}}
-		ctx = oci.WithPartialRead(ctx, d, rest)
+		read.Partial = &rest
 	}
-	f, _, err := p.blobs.Open(ctx, d)
+	f, _, err := p.blobs.OpenFor(ctx, d, read)
 	if err != nil {
 		return err
 	}

@@ -76,7 +76,7 @@ func (c *imageCluster) pullLayers(peers []*member, indexes ...int) {
 	for _, p := range peers {
 		pulling.Go(func() {
 			for _, i := range indexes {
-				got, err := p.read(oci.WithRequestRepository(c.t.Context(), "app"), digest.FromBytes(c.layers[i]))
+				got, err := p.readFor(c.t.Context(), digest.FromBytes(c.layers[i]), inApp)
 				if err != nil || !bytes.Equal(got, c.layers[i]) {
 					c.t.Errorf("layer %d at node %s: %d bytes, %v", i, p.id, len(got), err)
 				}
@@ -136,8 +136,8 @@ func TestArrivingLayerJoinsNoQueue(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newImageCluster(t, 0, "a", "-a", "-a")
 		for _, p := range c.nodes[1:] {
-			ctx := oci.WithArrivingBlob(oci.WithRequestRepository(t.Context(), "app"))
-			if _, err := p.read(ctx, digest.FromBytes(c.layers[1])); err != nil {
+			arriving := oci.Read{Repository: "app", IsArriving: true}
+			if _, err := p.readFor(t.Context(), digest.FromBytes(c.layers[1]), arriving); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -140,7 +140,7 @@ func (r *rollout) openLayers(node, count int) {
 }
 
 func (r *rollout) readLayer(ctx context.Context, node int, repo string, i int) error {
-	got, err := r.nodes[node].read(oci.WithRequestRepository(ctx, repo), digest.FromBytes(r.layers[i]))
+	got, err := r.nodes[node].readFor(ctx, digest.FromBytes(r.layers[i]), oci.Read{Repository: repo})
 	if err == nil && !bytes.Equal(got, r.layers[i]) {
 		r.t.Errorf("node %d serves wrong bytes of layer %d", node, i)
 	}
@@ -226,7 +226,7 @@ func TestRolloutDelaysNoShortRead(t *testing.T) {
 			defer r.checkDuration(2, time.Now(), 3*time.Second)
 			d := digest.FromBytes(r.layers[4])
 			part := oci.PartialRead{Size: imageLayerSize, Ranges: oci.RangeSet{{End: 1}}}
-			f, _, err := r.nodes[2].blobs.Open(oci.WithPartialRead(r.t.Context(), d, part), d)
+			f, _, err := r.nodes[2].blobs.OpenFor(r.t.Context(), d, oci.Read{Partial: &part})
 			if err != nil {
 				r.t.Error(err)
 				return

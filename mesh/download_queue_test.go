@@ -17,7 +17,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 )
 
@@ -121,12 +120,12 @@ const (
 // pullInTurn has each of peers request the layers three at a time, as a runtime does, 10 ms after the peer before it. It
 // returns the longest times until a client had the bottom layer, and all layers. The pull at victim does not count.
 func (c *imageCluster) pullInTurn(ctx context.Context, peers []*member, victim *member, order func(peer, i int) int) (bottom, all time.Duration) {
-	ctx, cancel := context.WithCancel(oci.WithRequestRepository(ctx, "app"))
+	ctx, cancel := context.WithCancel(ctx)
 	var counted, uncounted sync.WaitGroup
 	var mu sync.Mutex
 	start := time.Now()
 	pullLayer := func(p *member, i int) {
-		got, err := p.read(ctx, digest.FromBytes(c.layers[i]))
+		got, err := p.readFor(ctx, digest.FromBytes(c.layers[i]), inApp)
 		if p == victim || ctx.Err() != nil {
 			return
 		}
@@ -366,7 +365,7 @@ func TestNodesDownloadOnlyWhatClientsWant(t *testing.T) {
 			for _, p := range c.nodes[1:] {
 				for _, layer := range c.layers[:3] {
 					clients.Go(func() {
-						if f, _, err := p.blobs.Open(oci.WithRequestRepository(ctx, "app"), digest.FromBytes(layer)); err == nil {
+						if f, _, err := p.blobs.OpenFor(ctx, digest.FromBytes(layer), inApp); err == nil {
 							<-ctx.Done()
 							_ = f.Close()
 						}

@@ -25,7 +25,7 @@ import (
 
 // openRanges opens a blob at p for a client that announces ranges, and seeks to the first.
 func (p *member) openRanges(ctx context.Context, d digest.Digest, size int, ranges ...oci.ByteRange) (io.ReadSeekCloser, error) {
-	f, _, err := p.blobs.Open(oci.WithPartialRead(ctx, d, oci.PartialRead{Size: int64(size), Ranges: ranges}), d)
+	f, _, err := p.blobs.OpenFor(ctx, d, oci.Read{Partial: &oci.PartialRead{Size: int64(size), Ranges: ranges}})
 	if err == nil {
 		_, err = f.Seek(ranges[0].Start, io.SeekStart)
 	}

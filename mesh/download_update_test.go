@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // updateLinkRate is the bandwidth of each node in these tests, in bits per second.
@@ -36,7 +35,7 @@ func (c *imageCluster) timePull(p *member, layers [][]byte) (took, linkTime time
 	for _, layer := range layers {
 		linkTime += time.Duration(8*len(layer)) * time.Second / updateLinkRate
 		requests.Go(func() error {
-			_, err := p.read(oci.WithRequestRepository(c.t.Context(), "app"), digest.FromBytes(layer))
+			_, err := p.readFor(c.t.Context(), digest.FromBytes(layer), inApp)
 			return err
 		})
 	}
@@ -129,8 +128,8 @@ func TestCancelledRequestBringsNoBase(t *testing.T) {
 		defer clients.Wait()
 		clients.Go(func() { c.timePull(c.nodes[2], c.layers) })
 		time.Sleep(100 * time.Millisecond) // simulated
-		ctx, cancel := context.WithCancel(oci.WithRequestRepository(t.Context(), "app"))
-		f, _, err := c.nodes[3].blobs.Open(ctx, digest.FromBytes(c.layers[0]))
+		ctx, cancel := context.WithCancel(t.Context())
+		f, _, err := c.nodes[3].blobs.OpenFor(ctx, digest.FromBytes(c.layers[0]), inApp)
 		cancel()
 		if err != nil {
 			t.Fatal(err)

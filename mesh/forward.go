@@ -18,8 +18,7 @@ import (
 // readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
 // that gossip reports as down are not asked, because each blob would wait for their timeouts.
 func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	ctx, read := oci.TakeRead(ctx, d)
-	return b.downloads.OpenUncached(ctx, d, read)
+	return b.downloads.OpenUncached(ctx, d, oci.Read{})
 }
 
 // OpenSized calls open, which must lead to Open, for a blob that has want bytes according to the
@@ -82,16 +81,16 @@ func (b *Blobs) Nudge(ctx context.Context, node string) { b.reconciler.Nudge(ctx
 
 // Fetch downloads d to this node in the background, for a prefetch that no client waits for.
 // Like any copy that a pull leaves, it can be evicted.
-func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
-	return b.reconciler.Prefetch(ctx, d)
+func (b *Blobs) Fetch(ctx context.Context, repo string, d digest.Digest) error {
+	return b.reconciler.Prefetch(ctx, repo, d)
 }
 
 // Keep downloads, at the repair rate, those of ds for which this node is a keeper of the zone and has
 // no copy. It is meant for blobs that were just referenced. It returns the errors of failed
 // downloads, which the next reconcile pass retries. It skips blobs that this node owns in the ring,
 // because their push is already replicating them.
-func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
-	return b.reconciler.KeepPinned(ctx, ds)
+func (b *Blobs) Keep(ctx context.Context, repo string, ds []digest.Digest) error {
+	return b.reconciler.KeepPinned(ctx, repo, ds)
 }
 
 // Garbage lists up to n local copies that a pass would delete now because nothing references them.
@@ -150,8 +149,10 @@ func (b *Blobs) CheckZoneOf(node string) {
 // readable reports whether the client may read a blob. Bases that it may not read are ignored
 // without a lookup: a delta reveals which parts of its base are in d, and even the reason for no
 // delta can reveal that the mesh has the base.
-func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool {
-	return b.deltas.ServeClient(w, r, d, size, readable)
+func (b *Blobs) ServeDelta(
+	w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool, open oci.BlobOpener,
+) bool {
+	return b.deltas.ServeClient(w, r, d, size, readable, open)
 }
 
 // EncodeDeltaInFormats returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil

@@ -68,14 +68,12 @@ func (s deltaStore) Has(d digest.Digest) bool { return s.CanRead(d) }
 // repairCopier makes the copies that package reconcile asks for, at the repair rate.
 type repairCopier struct{ b *Blobs }
 
-func (c repairCopier) Download(ctx context.Context, d digest.Digest, cause Cause) error {
-	ctx, read := oci.TakeRead(ctx, d)
-	return c.b.downloads.Repair(ctx, d, read, cause)
+func (c repairCopier) Download(ctx context.Context, repo string, d digest.Digest, cause Cause) error {
+	return c.b.downloads.Repair(ctx, d, oci.Read{Repository: repo}, cause)
 }
 
-func (c repairCopier) Prefetch(ctx context.Context, d digest.Digest) error {
-	ctx, read := oci.TakeRead(ctx, d)
-	return c.b.downloads.Prefetch(ctx, d, read)
+func (c repairCopier) Prefetch(ctx context.Context, repo string, d digest.Digest) error {
+	return c.b.downloads.Prefetch(ctx, d, oci.Read{Repository: repo})
 }
 
 func (c repairCopier) Send(ctx context.Context, d digest.Digest, to []ring.Node, cause Cause) int {

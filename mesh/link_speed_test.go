@@ -82,7 +82,7 @@ func TestSlowStartIsNotTheLinksSpeed(t *testing.T) {
 	runOnMeasuredLink(t, "a prefetch", "fast 1", func(t *testing.T) *member {
 		hub, ship := hubAndShip(t, u, unmeasured)
 		connectByLongFastLink(t, hub, ship, 10*time.Millisecond)
-		if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
+		if err := ship.blobs.Fetch(t.Context(), "", u.d2()); err != nil {
 			t.Fatal(err)
 		}
 		return ship
@@ -113,7 +113,7 @@ func TestClientLeavesABackgroundDeltaOnALinkThatWasFast(t *testing.T) {
 		var prefetch sync.WaitGroup
 		defer prefetch.Wait()
 		prefetch.Go(func() {
-			if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
+			if err := ship.blobs.Fetch(t.Context(), "", u.d2()); err != nil {
 				t.Error(err)
 			}
 		})

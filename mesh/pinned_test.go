@@ -233,7 +233,7 @@ func TestKeep(t *testing.T) {
 		blobs := c.spread(t, names, 8)
 		pins.set(blobs[:4]...)
 		for _, p := range c.nodes {
-			if err := p.blobs.Keep(t.Context(), blobs); err != nil {
+			if err := p.blobs.Keep(t.Context(), "", blobs); err != nil {
 				t.Error(err)
 			}
 		}
@@ -252,7 +252,7 @@ func TestKeep(t *testing.T) {
 		pins.set(gone, d)
 		failed := 0
 		for _, p := range c.nodes {
-			if err := p.blobs.Keep(t.Context(), []digest.Digest{gone, d}); err != nil {
+			if err := p.blobs.Keep(t.Context(), "", []digest.Digest{gone, d}); err != nil {
 				failed++
 			}
 		}
@@ -285,7 +285,7 @@ func TestPinsUnknown(t *testing.T) {
 			if !p.holds(d) {
 				t.Error("a copy went")
 			}
-			if err := p.blobs.Keep(t.Context(), []digest.Digest{d}); err == nil {
+			if err := p.blobs.Keep(t.Context(), "", []digest.Digest{d}); err == nil {
 				t.Error("Keep went on")
 			}
 		}

@@ -158,9 +158,9 @@ func (t *stagedUploads) finish(key string, d digest.Digest) stagedUpload {
 }
 
 // withStaging wraps r, a request body of the upload identified by key, so that the bytes are streamed to
-// other nodes as they are written. d is "" until the client names the digest. ctx may name the repository.
+// other nodes as they are written. d is "" until the client names the digest. repo may be "".
 // The streams start no later than at the write that crosses minStagedSize, so no more than that is streamed twice.
-func (b *Blobs) withStaging(ctx context.Context, key string, d digest.Digest, r io.Reader) io.Reader {
+func (b *Blobs) withStaging(ctx context.Context, key, repo string, d digest.Digest, r io.Reader) io.Reader {
 	if r == nil {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (b *Blobs) withStaging(ctx context.Context, key string, d digest.Digest, r 
 	return observedBody{r, func(from, to int64, open func() (growingFile, error)) {
 		if !isPlanned && from < minStagedSize && b.isWorthStaging(to, time.Since(began)) {
 			isPlanned = true
-			b.startStaging(ctx, key, b.planStageChains(d, oci.RequestRepository(ctx)), open)
+			b.startStaging(ctx, key, b.planStageChains(d, repo), open)
 		}
 		u := b.stagedUploads.get(key)
 		for _, s := range u.streams {

@@ -131,7 +131,7 @@ func (b *Blobs) appendAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 
 // appendOnDisk appends r to the local upload u, and follows the upload if it has moved.
 func (b *Blobs) appendOnDisk(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
-	size, err := b.local.Append(ctx, u, off, b.withStaging(oci.WithRequestRepository(ctx, u.Repo), u.ID, "", r))
+	size, err := b.local.Append(ctx, u, off, b.withStaging(ctx, u.ID, u.Repo, "", r))
 	if moved, ok := followMove(u, err); ok {
 		return b.Append(ctx, moved, off, r)
 	}
@@ -169,7 +169,7 @@ func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 // finishOnDisk completes the local upload u, and replicates it as the blob d. It follows the upload if it has moved.
 func (b *Blobs) finishOnDisk(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
 	b.reconciler.NotePush(d)
-	size, err := b.local.Finish(ctx, u, off, b.withStaging(oci.WithRequestRepository(ctx, u.Repo), u.ID, d, r), d)
+	size, err := b.local.Finish(ctx, u, off, b.withStaging(ctx, u.ID, u.Repo, d, r), d)
 	if moved, ok := followMove(u, err); ok {
 		return b.Finish(ctx, moved, off, r, d)
 	}

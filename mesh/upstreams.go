@@ -66,7 +66,6 @@ func (noUpstreams) FetchRangeInBackground(context.Context, digest.Digest, int64,
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
-func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	ctx, read := oci.TakeRead(ctx, d)
+func (b *Blobs) Import(ctx context.Context, d digest.Digest, read oci.Read, resume bool, grows func()) error {
 	return b.downloads.Import(ctx, d, read, resume, grows)
 }

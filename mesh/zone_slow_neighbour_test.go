@@ -54,7 +54,7 @@ func TestSlowNeighbourGivesWayToAnotherZone(t *testing.T) {
 					pulls.Go(func() {
 						if !row.isInBackground {
 							reader.mustRead(t, blob)
-						} else if err := reader.blobs.Fetch(t.Context(), digestsOf(blobs)[i]); err != nil {
+						} else if err := reader.blobs.Fetch(t.Context(), "", digestsOf(blobs)[i]); err != nil {
 							t.Error(err)
 						}
 					})

@@ -20,9 +20,6 @@ const (
 	LinkPermanent    = state.LinkPermanent
 )
 
-// RecordsLinkKinds reports whether the mesh's feature level gives new links a kind.
-func (c *Catalog) RecordsLinkKinds() bool { return c.state.Level() >= state.LevelZones }
-
 // LinkKind returns the kind of a link in the local replica, or LinkUnclassified if there is no link.
 func (c *Catalog) LinkKind(repo string, d digest.Digest) (LinkKind, error) {
 	kind, err := c.state.LinkKind(repo, d)

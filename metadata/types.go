@@ -24,21 +24,6 @@ type (
 	Want              = state.Want
 )
 
-// LevelLifecycle is the feature level from which the mesh records pulls and an audit trail, and deletions can be undone.
-const LevelLifecycle = state.LevelLifecycle
-
-// LevelRecall is the feature level from which a tag knows its earlier images.
-const LevelRecall = state.LevelRecall
-
-// LevelKeyless is the feature level from which a signer may be an identity.
-const LevelKeyless = state.LevelKeyless
-
-// LevelBucket is the feature level from which a mesh may have a bucket.
-const LevelBucket = state.LevelBucket
-
-// LevelBucketFaults is the feature level from which a mesh records the faults of its bucket, and may move it.
-const LevelBucketFaults = state.LevelBucketFaults
-
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

@@ -36,11 +36,6 @@ type PromotedTag struct {
 	Replaces *digest.Digest
 }
 
-// CheckPromotionLevel returns ErrUnsupported while a member below level 7 remains.
-func (c *Catalog) CheckPromotionLevel() error {
-	return c.checkFeatureLevel(&wire.Command{Op: &wire.Command_Promote{}})
-}
-
 // Promote stores the manifests in p.To, links their blobs there and sets the tags, in one transaction.
 // It changes nothing and returns ErrManifestUnknown or ErrManifestBlobUnknown if a part is missing,
 // ErrDenied if an immutable tag would move, and ErrConflict if a tag names an unexpected manifest.

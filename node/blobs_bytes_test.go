@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/apitest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -35,7 +36,7 @@ func TestBytes(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { s.Close() })
-		testBytes(t, func() byteStore { return s })
+		testBytes(t, func() byteStore { return apitest.Store{Disk: s} })
 	})
 	t.Run("a mesh of three", func(t *testing.T) {
 		simnet.Run(t, func(t *testing.T) {

@@ -98,7 +98,7 @@ func TestRangeReaderOutlivesFetchersCopy(t *testing.T) {
 			fetcher = 1
 		}
 		c.expectRanges(1-fetcher, path, content, 2, 0)
-		f, _, err := c.nodes[1-fetcher].mirror.Open(oci.WithPartialRead(t.Context(), d, oci.PartialRead{Size: size}), s.Host+"/app", d)
+		f, _, err := c.nodes[1-fetcher].mirror.Open(t.Context(), s.Host+"/app", d, oci.Read{Partial: &oci.PartialRead{Size: size}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -103,7 +103,7 @@ func TestSavedMirroredLayerHoldsUpNoDrain(t *testing.T) {
 		c, b := newBucketCluster(t, 2)
 		layer, path := c.leaveBaseToBucket(b)
 		c.add(b.connect, func(cfg *Config) { cfg.CacheSize = "1GiB" })
-		c.expectNoError(nil, c.nodes[2].blobs.Fetch(t.Context(), layer))
+		c.expectNoError(nil, c.nodes[2].blobs.Fetch(t.Context(), "", layer))
 
 		c.drainAndWait(2)
 		c.do(0, http.StatusOK, http.MethodGet, path, nil)

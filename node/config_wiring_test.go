@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -110,21 +109,4 @@ func TestSyncWaitsForRing(t *testing.T) {
 			t.Errorf("with the ring of now: %v", err)
 		}
 	})
-}
-
-// Package api finds the full interfaces of its dependencies by type assertion. If a signature differed, it
-// would use an adapter that lacks the features.
-func TestPublicPortNeedsNoAdapter(t *testing.T) {
-	t.Parallel()
-	var log logRecord
-	newCluster(t, 1, func(cfg *Config) {
-		cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	})
-	const message = "resolved a dependency of the public port"
-	if len(log.with(message, "full=true")) == 0 {
-		t.Error("no dependency was logged")
-	}
-	for _, line := range log.with(message, "full=false") {
-		t.Error(line)
-	}
 }

@@ -347,7 +347,7 @@ func TestDeltaRights(t *testing.T) {
 		}
 		ask := func(want int, method string, base digest.Digest, more ...string) answer {
 			t.Helper()
-			header := slices.Concat(as("shop"), []string{"A-IM", "flotilla-delta-1", "Flotilla-Least", "0", "If-None-Match", `"` + base.String() + `"`}, more)
+			header := slices.Concat(as("shop"), []string{"A-IM", "flotilla-delta-1", "Flotilla-A-IM", "flotilla-delta-2", "Flotilla-Least", "0", "If-None-Match", `"` + base.String() + `"`}, more)
 			return head.do(0, want, method, "/v2/apps/till/blobs/"+d2.String(), nil, header...)
 		}
 

@@ -132,7 +132,7 @@ func TestMirroredImageMovesToANewRepository(t *testing.T) {
 
 		h.administer(http.MethodPut, "policy", `{"rules":[{"who":["ci"],"repositories":["vendor.example/new-name"],"allow":["pull"]}]}`)
 		a := h.do(0, http.StatusOK, http.MethodGet, "/v2/vendor.example/new-name/blobs/"+renewed.layer().String(), nil, "Authorization", ciLogin,
-			"A-IM", "flotilla-delta-1", "Flotilla-Least", "0", "If-None-Match", `"`+old.layer().String()+`"`)
+			"A-IM", "flotilla-delta-1", "Flotilla-A-IM", "flotilla-delta-2", "Flotilla-Least", "0", "If-None-Match", `"`+old.layer().String()+`"`)
 		if result := a.header.Get("Flotilla-Delta"); result != "no_base" {
 			t.Errorf("a client that may not pull the old repository gets the result %q", result)
 		}

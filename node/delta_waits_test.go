@@ -294,8 +294,11 @@ func TestEmptyBaseCompressesOnlyForThoseWhoOfferIt(t *testing.T) {
 				"A-IM", "flotilla-delta-1", "Flotilla-A-IM", format, "Flotilla-Least", "0", "If-None-Match", `"`+base+`"`)
 		}
 		ask(http.StatusIMUsed, oci.EmptyDeltaBase.String(), "flotilla-delta-2")
-		for _, a := range []answer{ask(http.StatusOK, model.digest.String(), "flotilla-delta-2"), ask(http.StatusOK, oci.EmptyDeltaBase.String(), "")} {
-			if !bytes.Equal(a.body, model.blobs[model.layer()]) || a.header.Get("Flotilla-Delta") != "no_base" {
+		for result, a := range map[string]answer{
+			"no_base": ask(http.StatusOK, model.digest.String(), "flotilla-delta-2"),
+			"":        ask(http.StatusOK, oci.EmptyDeltaBase.String(), ""), // without a format, it is a plain request
+		} {
+			if !bytes.Equal(a.body, model.blobs[model.layer()]) || a.header.Get("Flotilla-Delta") != result {
 				t.Errorf("%d bytes, %v", len(a.body), a.header)
 			}
 		}

@@ -104,14 +104,14 @@ func TestPinStatusAfterPush(t *testing.T) {
 		n := c.nodes[1]
 		n.prefetch.SetStatusExpiry(time.Now().Add(time.Hour))
 		c.push(0, "app", "v1", newImage(4<<20))
-		if s, err := n.PinStatus(t.Context()); err != nil || s.Pins[0].Holds || s.Pins[0].Images != 1 {
+		if s, err := n.prefetch.PinStatus(t.Context()); err != nil || s.Pins[0].Holds || s.Pins[0].Images != 1 {
 			t.Errorf("after a push: %+v, %v", s, err)
 		}
 
 		c.pin(0, admin.Pin{Zone: "b", Repo: "tool"})
 		c.push(0, "tool", "v1", newImage(2<<20))
 		c.await("one time for both pins", func() error {
-			s, err := n.PinStatus(t.Context())
+			s, err := n.prefetch.PinStatus(t.Context())
 			if err != nil {
 				return err
 			}

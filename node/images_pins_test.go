@@ -199,7 +199,7 @@ func TestPinCutOff(t *testing.T) {
 			c.nodes[i].crash()
 		}
 		c.await("it to say so", func() error {
-			s, err := c.nodes[alone].PinStatus(t.Context())
+			s, err := c.nodes[alone].prefetch.PinStatus(t.Context())
 			if err != nil {
 				return err
 			}
@@ -258,7 +258,7 @@ func TestPinBounds(t *testing.T) {
 			{"a long tag", admin.Pin{Zone: "z", Repo: "a", Tag: strings.Repeat("a", 129)}},
 			{"a bad tag", admin.Pin{Zone: "z", Repo: "a", Tag: "a/b"}},
 		} {
-			if _, err := n.AddPin(t.Context(), "me", row.pin); !errors.Is(err, oci.ErrUnsupported) {
+			if _, err := n.prefetch.AddPin(t.Context(), "me", row.pin); !errors.Is(err, oci.ErrUnsupported) {
 				t.Errorf("%s: %v", row.name, err)
 			}
 		}
@@ -266,29 +266,29 @@ func TestPinBounds(t *testing.T) {
 		for k := range prefetch.MaxPins {
 			p := admin.Pin{Zone: "later", Repo: fmt.Sprintf("r%03d/**", k)}
 			want = append(want, p)
-			done, err := n.AddPin(t.Context(), "me", p)
+			done, err := n.prefetch.AddPin(t.Context(), "me", p)
 			if err != nil || len(done.Warnings) != 2 || !strings.Contains(done.Warnings[0], "no member is in zone later") {
 				t.Fatalf("%+v, %v", done, err)
 			}
 		}
-		if _, err := n.AddPin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "more"}); !errors.Is(err, oci.ErrDenied) {
+		if _, err := n.prefetch.AddPin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "more"}); !errors.Is(err, oci.ErrDenied) {
 			t.Errorf("one too many: %v", err)
 		}
-		if done, err := n.AddPin(t.Context(), "me", want[7]); err != nil || !done.Everywhere {
+		if done, err := n.prefetch.AddPin(t.Context(), "me", want[7]); err != nil || !done.Everywhere {
 			t.Errorf("one that is there: %+v, %v", done, err)
 		}
-		if got, err := n.Pins(t.Context()); err != nil || !slices.Equal(got, want) {
+		if got, err := n.prefetch.Pins(t.Context()); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%d pins, %v", len(got), err)
 		}
-		if _, err := n.RemovePin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "r1/**"}); !errors.Is(err, oci.ErrNotFound) {
+		if _, err := n.prefetch.RemovePin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "r1/**"}); !errors.Is(err, oci.ErrNotFound) {
 			t.Errorf("remove what is not there: %v", err)
 		}
 		n.Stop()
 		c.restart(0)
-		if got, err := c.nodes[0].Pins(t.Context()); err != nil || !slices.Equal(got, want) {
+		if got, err := c.nodes[0].prefetch.Pins(t.Context()); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%d pins after a restart, %v", len(got), err)
 		}
-		s, err := c.nodes[0].PinStatus(t.Context())
+		s, err := c.nodes[0].prefetch.PinStatus(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -252,7 +252,7 @@ func TestWhereIsBounded(t *testing.T) {
 		if w := c.where(0, "wide", wide.String()); !w.More || len(w.Parts) != prefetch.MaxImageParts {
 			t.Errorf("%d parts of an index that is too wide, more: %v", len(w.Parts), w.More)
 		}
-		if _, err := c.nodes[0].Where(t.Context(), "wide", oci.Reference{Tag: "none"}); !errors.Is(err, oci.ErrManifestUnknown) {
+		if _, err := c.nodes[0].prefetch.Where(t.Context(), "wide", oci.Reference{Tag: "none"}); !errors.Is(err, oci.ErrManifestUnknown) {
 			t.Errorf("of a tag that is not there: %v", err)
 		}
 	})

@@ -47,9 +47,10 @@ func (a *meshAssessment) load() (warnings []health.Warning, age time.Duration) {
 
 func (n *Node) warningMetricsFeature() feature {
 	return feature{
-		name:    "warning metrics",
-		metrics: n.collectWarningMetrics,
-		jobs:    []job{{name: "assess the mesh", interval: time.Hour, trigger: func() <-chan struct{} { return n.assessment.due }, run: n.assessMeshIfWanted}},
+		name:              "warning metrics",
+		runsDuringUpgrade: true,
+		metrics:           n.collectWarningMetrics,
+		jobs:              []job{{name: "assess the mesh", interval: time.Hour, trigger: func() <-chan struct{} { return n.assessment.due }, run: n.assessMeshIfWanted}},
 	}
 }
 

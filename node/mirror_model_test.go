@@ -148,7 +148,7 @@ func (m *mirrorModel) step() {
 func (m *mirrorModel) addPin(node int, p admin.Pin) {
 	m.t.Log("pin", p)
 	m.await("the pin", func() error {
-		_, err := m.nodes[node].AddPin(m.t.Context(), "model", p)
+		_, err := m.nodes[node].prefetch.AddPin(m.t.Context(), "model", p)
 		return err
 	})
 	if !slices.Contains(m.pins, p) {
@@ -159,7 +159,7 @@ func (m *mirrorModel) addPin(node int, p admin.Pin) {
 func (m *mirrorModel) removePin(node int, p admin.Pin) {
 	m.t.Log("unpin", p)
 	m.await("the removal of the pin", func() error {
-		if _, err := m.nodes[node].RemovePin(m.t.Context(), "model", p); !errors.Is(err, oci.ErrNotFound) {
+		if _, err := m.nodes[node].prefetch.RemovePin(m.t.Context(), "model", p); !errors.Is(err, oci.ErrNotFound) {
 			return err
 		}
 		return nil // an earlier attempt succeeded
@@ -316,7 +316,7 @@ func (m *mirrorModel) noteSyncedImages(ctx context.Context) error {
 
 func (m *mirrorModel) checkPinsComplete(ctx context.Context) error {
 	m.nodes[0].prefetch.SetStatusExpiry(time.Time{})
-	status, err := m.nodes[0].PinStatus(ctx)
+	status, err := m.nodes[0].prefetch.PinStatus(ctx)
 	for _, p := range status.Pins {
 		if !p.Holds {
 			return fmt.Errorf("incomplete: %+v", p)

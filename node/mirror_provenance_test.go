@@ -264,7 +264,7 @@ func TestLeftoverIsNotServedAsDelta(t *testing.T) {
 		c.lyingUpstream("portal.test", base)
 		c.pullAndStore(1, "portal.test/x", "v", base)
 		c.do(1, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x/blobs/"+d.String(), nil,
-			"A-IM", "flotilla-delta-1", "Flotilla-Least", "0", "If-None-Match", `"`+base.layer().String()+`"`)
+			"A-IM", "flotilla-delta-1", "Flotilla-A-IM", "flotilla-delta-2", "Flotilla-Least", "0", "If-None-Match", `"`+base.layer().String()+`"`)
 	})
 }
 

@@ -30,7 +30,7 @@ func TestBackupWhileNamesGo(t *testing.T) {
 		if err := os.Remove(c.blobFile(0, d)); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.Backup(t.Context(), io.Discard, true); err == nil {
+		if err := n.archiver.Backup(t.Context(), io.Discard, true); err == nil {
 			t.Error("a blob is missing and the backup is none the wiser")
 		}
 		deleteAfterSnapshot := hookedCatalog{Catalog: n.catalog, afterBackup: func() {
@@ -74,7 +74,7 @@ func TestRestoreOrder(t *testing.T) {
 		c := newCluster(t, 1)
 		c.push(0, "app", "v1", newImage(1000))
 		var backup bytes.Buffer
-		if err := c.nodes[0].Backup(t.Context(), &backup, true); err != nil {
+		if err := c.nodes[0].archiver.Backup(t.Context(), &backup, true); err != nil {
 			t.Fatal(err)
 		}
 		var catalogue []byte
@@ -117,7 +117,7 @@ func TestRestoreOrder(t *testing.T) {
 				if err := w.Close(); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := to.nodes[0].Restore(t.Context(), &made); (err == nil) != row.want {
+				if _, err := to.nodes[0].archiver.Restore(t.Context(), &made); (err == nil) != row.want {
 					t.Errorf("error %v", err)
 				}
 			})
@@ -190,10 +190,10 @@ func TestBackupOfDamagedCopy(t *testing.T) {
 			t.Fatal(err)
 		}
 		var backup bytes.Buffer
-		err := c.nodes[0].Backup(t.Context(), &backup, true)
+		err := c.nodes[0].archiver.Backup(t.Context(), &backup, true)
 		if err != nil {
 			backup.Reset()
-			err = c.nodes[0].Backup(t.Context(), &backup, true)
+			err = c.nodes[0].archiver.Backup(t.Context(), &backup, true)
 		}
 		if err != nil || !bytes.Contains(backup.Bytes(), img.blobs[layer]) {
 			t.Errorf("the backup lacks the layer: %v", err)

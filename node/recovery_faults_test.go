@@ -311,7 +311,7 @@ func TestDiskFull(t *testing.T) {
 			}
 		}
 		c.do(0, http.StatusInsufficientStorage, http.MethodPut, "/v2/app/manifests/none", kept.manifest, "Content-Type", "application/vnd.oci.image.manifest.v1+json")
-		if _, err := c.nodes[0].Restore(t.Context(), http.NoBody); err == nil || !strings.Contains(err.Error(), "disk is full") {
+		if _, err := c.nodes[0].archiver.Restore(t.Context(), http.NoBody); err == nil || !strings.Contains(err.Error(), "disk is full") {
 			t.Errorf("a restore: %v", err)
 		}
 		c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/readyz?write", nil)

@@ -98,7 +98,7 @@ func TestARecallNamesWhatRangesStillSelect(t *testing.T) {
 		h.awaitShop(admin.SiteComplete, "", till)
 
 		warnings := fmt.Sprint(h.recallImage("pos/till", till).Warnings)
-		wantText(t, []byte(warnings), "still select pos/chart:1.1.0", "semver ranges still select it at shop-1")
+		wantText(t, []byte(warnings), "still select pos/chart:1.1.0", "listing the blocked image; upgrade shop-1")
 		if warnings = fmt.Sprint(h.recallImage("pos/chart", chart).Warnings); strings.Contains(warnings, "of the same release") {
 			t.Errorf("the recall of the release's last image warns %s, want no further image", warnings)
 		}

@@ -64,6 +64,9 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	} else if raft.Leader == "" {
 		s.Health = health.DescribeMissingLeader(s)
 	}
+	if lines := n.upgradeWarnings(s); len(lines) > 0 {
+		setMeshProblem(&s, lines[0])
+	}
 	atRisk.Fill(&s)
 	if s.Copies.Unavailable > 0 && s.Bucket.IsFailing() {
 		setMeshProblem(&s, "some images cannot be pulled, and "+bucket.DescribeHealth(s.Bucket))
@@ -103,6 +106,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 func (n *Node) statusForClient(ctx context.Context, digests bool) admin.Status {
 	s := n.Status(ctx)
 	if digests {
+		n.nameOutdatedSites(&s)
 		return s
 	}
 	s.Bucket = bucket.Redact(s.Bucket)

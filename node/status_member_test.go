@@ -107,7 +107,7 @@ func TestPinStatusSaysWhy(t *testing.T) {
 			return nil
 		})
 		c.await("the reason", func() error {
-			if c.nodes[at].blobs.Keep(t.Context(), []digest.Digest{d}) == nil {
+			if c.nodes[at].blobs.Keep(t.Context(), "", []digest.Digest{d}) == nil {
 				return errors.New("there is a copy")
 			}
 			why := c.pinStatus(1).Why

@@ -73,7 +73,7 @@ func TestTimingsAndBackup(t *testing.T) {
 			t.Error("there is a last backup before the first one")
 		}
 		before := time.Now().Truncate(time.Second)
-		if err := c.nodes[0].Backup(t.Context(), io.Discard, false); err != nil {
+		if err := c.nodes[0].archiver.Backup(t.Context(), io.Discard, false); err != nil {
 			t.Fatal(err)
 		}
 		at := metricAt(scrape(), backup)

@@ -3,10 +3,13 @@ package node
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/internal/window"
 )
@@ -53,4 +56,35 @@ func (n *Node) goWhenUpgraded(ctx context.Context, run func(context.Context)) {
 			run(ctx)
 		}
 	})
+}
+
+// upgradeWarnings names the members that keep the mesh read-only. It also names an old version that has started after
+// the others, and so was never refused.
+func (n *Node) upgradeWarnings(s admin.Status) []string {
+	if err := n.catalog.CheckUpgraded(); err != nil {
+		return []string{err.Error()}
+	}
+
+	var lines []string
+	for _, m := range s.Members {
+		if window.IsOutdated(m.Version) {
+			lines = append(lines, fmt.Sprintf("%s runs %s, which cannot run beside this version: upgrade it", m.Name, m.Version))
+		}
+	}
+	return lines
+}
+
+// nameOutdatedSites adds the names of the sites to their warning, for a client that may see names.
+func (n *Node) nameOutdatedSites(s *admin.Status) {
+	i := slices.IndexFunc(s.Warnings, func(w admin.Warning) bool { return w.Code == string(health.SitesOutdated) })
+	if i < 0 {
+		return
+	}
+
+	counted := s.Warnings[i].Message
+	named := counted + " (" + health.AbbreviateNames(n.fleet.ListOutdated()) + ")"
+	s.Warnings[i].Message = named
+	if note := slices.Index(s.Notes, counted); note >= 0 {
+		s.Notes[note] = named
+	}
 }

@@ -124,7 +124,7 @@ func (n *Node) openGossip(ctx context.Context) (*gossip.Members, error) {
 func (n *Node) gossipMeta(cluster string) gossip.Meta {
 	return gossip.Meta{
 		Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint,
-		ServesV2Token: !n.cfg.holdsLevel(), // clients remember the path, and a held node may go back to a release without it
+		ServesV2Token: true,
 	}
 }
 

@@ -49,14 +49,14 @@ func (n *Node) openBucket() *bucket.Service {
 		Ring:         n.members.Ring,
 		Peers:        n.memberClient,
 		NewReader:    n.newBucketReader,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		FeatureLevel: n.catalog.Level,
 		LocateBlobs: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, error) {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err
 		},
 		FindLastCopies: mirroredBlobs{n}.findLastCopies,
 		IsHeld:         n.disk.Has,
-		FetchBlob:      func(ctx context.Context, d digest.Digest) error { return n.blobs.Fetch(ctx, d) },
+		FetchBlob:      func(ctx context.Context, d digest.Digest) error { return n.blobs.Fetch(ctx, "", d) },
 		ListSiteImages: n.protection.ListSiteImages,
 		Disk:           n.disk,
 		RecountBlobs:   n.census.OnBlobs,

@@ -54,6 +54,7 @@ func (n *Node) membershipFeature() feature {
 			health.FromStatus(health.Placement, survival.PlacementWarnings),
 			health.FromStatus(health.VoterPlacement, health.VoterPlacementWarnings),
 			health.FromLines(health.ZoneSpelling, func() []string { return zoneSpellingWarnings(n.catalog.Members()) }),
+			health.FromStatus(health.UpgradeUnfinished, n.upgradeWarnings),
 			health.FromStatus(health.LevelHeld, levelHoldWarnings),
 		},
 	}

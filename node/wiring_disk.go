@@ -20,7 +20,8 @@ const partialDownloadTTL = 30 * 24 * time.Hour
 
 func (n *Node) diskFeature() feature {
 	return feature{
-		name: "disk",
+		name:              "disk",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "scrub", interval: 6 * time.Hour, trigger: func() <-chan struct{} { return n.scrubDue }, run: n.scrubBlobs},
 			{name: "expire uploads", interval: time.Minute, run: func(context.Context) { n.disk.Sweep(time.Now()) }},

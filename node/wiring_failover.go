@@ -20,7 +20,8 @@ import (
 func (n *Node) failoverFeature() feature {
 	timing := n.cfg.timing()
 	f := feature{
-		name: "failover",
+		name:              "failover",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "fail over on command", interval: timing.failoverInterval, run: n.failover.CheckCommand},
 			{name: "look for the other side of a recovery", interval: timing.rejoinInterval, run: n.split.SearchRemovedMembers},

@@ -26,7 +26,8 @@ const (
 func (n *Node) fitnessFeature() feature {
 	var clock fitness.ClockWatch
 	return feature{
-		name: "fitness",
+		name:              "fitness",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "end stuck pushes", interval: 2 * time.Second, run: n.endStuckPushes},
 			{name: "watch the clock", interval: 2 * time.Second, run: func(ctx context.Context) {

@@ -54,7 +54,6 @@ func (n *Node) fleetConfig() fleet.Config {
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
 		LoadBlocks:      n.blocks.LoadSet,
 		ReadWithheld:    findings.ReadRepository,
-		Version:         n.cfg.Version,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		NotePull:        n.pulls.Note,
 		Day:             n.catalog.LinkAge(),

@@ -11,7 +11,8 @@ import (
 
 func (n *Node) rejoinFeature() feature {
 	return feature{
-		name: "rejoin",
+		name:              "rejoin",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "find an unknown leader", interval: n.cfg.timing().rejoinInterval, run: n.rejoin.Check},
 			{name: "drop provisional keys", interval: 10 * time.Second, run: func(context.Context) { n.dropProvisionalKeys() }},

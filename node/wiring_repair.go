@@ -24,7 +24,8 @@ import (
 // repairFeature reports what repairs and recoveries have done to the data directory.
 func (n *Node) repairFeature() feature {
 	return feature{
-		name: "repair",
+		name:              "repair",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "finish a reseed", interval: healthCheckInterval, run: func(ctx context.Context) {
 				if err := finishReseed(ctx, n.catalog, n.site); err != nil {

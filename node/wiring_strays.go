@@ -12,7 +12,8 @@ import (
 
 func (n *Node) straysFeature() feature {
 	return feature{
-		name: "strays",
+		name:              "strays",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: n.checkForUnknownMembers},
 			{name: "prefer originals to their clones", interval: n.cfg.timing().rejoinInterval, run: func(ctx context.Context) {

@@ -34,7 +34,7 @@ func NewConfig(disk Disk, catalog *metadata.Catalog, authority *auth.Authority) 
 		Room:   func() error { return nil },
 		Status: func(context.Context, bool) any { return struct{}{} },
 		Latest: func(context.Context, []api.ImageID) map[api.ImageID]admin.Whereabouts { return nil },
-		Deltas: func(http.ResponseWriter, *http.Request, digest.Digest, int64, func(digest.Digest) bool) bool {
+		Deltas: func(http.ResponseWriter, *http.Request, digest.Digest, int64, func(digest.Digest) bool, oci.BlobOpener) bool {
 			return false
 		},
 		CheckFitness:    func() (string, bool) { return "", false },

@@ -48,7 +48,7 @@ func (Mirror) HasHere(context.Context, string, digest.Digest) bool { return fals
 func (Mirror) Missing(context.Context, string, digest.Digest) []oci.Descriptor { return nil }
 
 // Open implements api.Mirror.
-func (Mirror) Open(context.Context, string, digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (Mirror) Open(context.Context, string, digest.Digest, oci.Read) (io.ReadSeekCloser, int64, error) {
 	return nil, 0, oci.ErrUnsupported
 }
 

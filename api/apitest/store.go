@@ -36,6 +36,11 @@ func (Store) OpenSized(
 	return open(ctx, d)
 }
 
+// OpenFor implements api.Blobs. A single disk serves all readers alike.
+func (s Store) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return s.Open(ctx, d)
+}
+
 // OpenUncached implements api.Blobs.
 func (s Store) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	return s.Open(ctx, d)

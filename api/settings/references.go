@@ -71,19 +71,6 @@ func Load(r io.Reader, dir string) (document []byte, err error) {
 	return src.marshalKeepingLineNumbers(text), nil
 }
 
-// AddSchemaField returns a document from Load with the field "$schema" as its last. This release ignores
-// the field, and earlier ones refuse the document for it.
-func AddSchemaField(document []byte) ([]byte, error) {
-	src, err := Parse(document)
-	if err != nil || src.root.Kind != yaml.MappingNode || slices.Contains(src.TopLevelFields(), schemaField) {
-		return document, err
-	}
-	for _, text := range []string{schemaField, "mesh.schema.json"} {
-		src.root.Content = append(src.root.Content, &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: text})
-	}
-	return src.marshalKeepingLineNumbers(document), nil
-}
-
 // marshalKeepingLineNumbers encodes the parsed document as flow-style YAML, and keeps each node on its
 // original line. text is the original document, whose leading comments are copied to the result.
 func (s *Source) marshalKeepingLineNumbers(text []byte) []byte {

@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -253,42 +252,6 @@ func TestLoadReturnsNoPartOfADocument(t *testing.T) {
 	oversized := io.MultiReader(start, bytes.NewReader(bytes.Repeat([]byte("x\x00"), settings.MaxSourceSize)))
 	if document, err := settings.Load(oversized, ""); !strings.Contains(fmt.Sprint(err), "larger than 16 MiB") {
 		t.Errorf("Load of an oversized document returns %d bytes and %v, want a refusal for its size", len(document), err)
-	}
-}
-
-func TestSchemaFieldIsAddedOnceAsTheLast(t *testing.T) {
-	for text, want := range map[string][]string{
-		"# revision \"7\"\na: 1\n\" b \": 2": {"a", "b", "$schema"},
-		"# revision \"7\"\n$schema: x\na: 1": {"$schema", "a"},
-	} {
-		document, err := settings.AddSchemaField([]byte(text))
-		if err != nil || !strings.HasPrefix(string(document), "# revision \"7\"\n") {
-			t.Fatalf("AddSchemaField of %q returns %q, %v; want a document that begins with the revision", text, document, err)
-		}
-		src, err := settings.Parse(document)
-		if err != nil {
-			t.Fatal(err)
-		}
-		err = src.Decode(map[string]any{"a": new(int), "b": new(int)})
-		if got := src.TopLevelFields(); !slices.Equal(got, want) || err != nil {
-			t.Errorf("AddSchemaField of %q gives the fields %q, which decode with %v; want %q", text, got, err, want)
-		}
-	}
-
-	for text, wantErr := range map[string]bool{"[a, b]": false, "[": true} {
-		if document, err := settings.AddSchemaField([]byte(text)); string(document) != text || (err != nil) != wantErr {
-			t.Errorf("AddSchemaField of %q returns %q, %v; want it unchanged, and an error: %t", text, document, err, wantErr)
-		}
-	}
-}
-
-func TestListHasNoTopLevelFields(t *testing.T) {
-	src, err := settings.Parse([]byte("[a, b]"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := src.TopLevelFields(); got != nil {
-		t.Errorf("a list has the top-level fields %q, want none", got)
 	}
 }
 

@@ -79,16 +79,6 @@ func parseRoot(text string) (*yaml.Node, error) {
 	return doc.Content[0], nil
 }
 
-// TopLevelFields returns the names of the document's top-level fields, as they are written.
-func (s *Source) TopLevelFields() (names []string) {
-	if s.root.Kind == yaml.MappingNode {
-		for pair := range slices.Chunk(s.root.Content, 2) {
-			names = append(names, strings.TrimSpace(pair[0].Value))
-		}
-	}
-	return names
-}
-
 // FieldsOf returns pointers to the fields of the struct that ptr points to, by their yaml names.
 func FieldsOf(ptr any) map[string]any {
 	fields := map[string]any{}

@@ -16,7 +16,6 @@
 //	error.go       errors with the specification's codes
 //	room.go        lets a write wait for disk space
 //	blocked.go     the refusal of a blocked image
-//	release.go     which version has a feature level
 //	delta.go       what the public port, the mirror and the mesh share for delta transfers
 //	request.go     request IDs, loop detection between meshes, and upload sessions
 //	read*.go       what the reader of a blob wants

@@ -210,7 +210,6 @@ func (c delegate) NotifyMerge(nodes []*memberlist.Node) error {
 func newPeer(id, gossip string, m Meta) Peer {
 	return Peer{
 		ID: id, Name: m.Name, Zone: m.Zone, Addr: m.Peer, Gossip: gossip, Cluster: m.Cluster, Level: m.Level, Machine: m.Machine,
-		ServesV2Token: m.ServesV2Token,
 	}
 }
 

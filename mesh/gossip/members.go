@@ -91,7 +91,6 @@ type Peer struct {
 	Level   uint32
 	Machine string `json:",omitempty"` // see Meta.Machine
 
-	ServesV2Token bool `json:",omitempty"` // see Meta.ServesV2Token
 }
 
 // RosterMember is a member as recorded by Raft. A member that is draining or out owns no blobs, but
@@ -249,20 +248,6 @@ func (m *Members) Machine(id string) string {
 		return e.Machine
 	}
 	return ""
-}
-
-// AllServeV2Token reports whether the last announcement of each member had Meta.ServesV2Token. A member that this
-// node has never heard from counts only until it appears to be down, so that an outage does not move the endpoint.
-func (m *Members) AllServeV2Token() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	mayLack := func(r RosterMember) bool {
-		if e, ok := m.entries[r.ID]; ok {
-			return !e.ServesV2Token
-		}
-		return r.ID != m.id && !m.isDown(r.ID)
-	}
-	return m.meta.ServesV2Token && len(m.roster) > 0 && !slices.ContainsFunc(m.roster, mayLack)
 }
 
 // Alive returns the IDs of this node and of the roster members that gossip reports alive.

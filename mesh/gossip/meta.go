@@ -21,7 +21,8 @@ type Meta struct {
 	Level   uint32 `json:"l,omitempty"` // highest feature level that it supports
 	Machine string `json:"m,omitempty"` // a value that only this machine can derive; "" if the machine has no identity
 
-	ServesV2Token bool `json:"t,omitempty"` // its public port has the token endpoint below /v2/
+	// ServesV2Token is always set. Without it, version 0.10.0 would send its clients to /token.
+	ServesV2Token bool `json:"t,omitempty"`
 }
 
 // encode returns the wire form of m, after applying the same validation as receivers.

@@ -20,22 +20,3 @@ func (c *Checkpoint) StreamWithoutSetting(name string) (_ io.ReadCloser, size in
 	encoder.omittedKey = key
 	return encoder, size, nil
 }
-
-// BackupHasSetting reports whether a stream has the named setting. It reads only as far as that setting's
-// place, and so does not verify the stream.
-func BackupHasSetting(stream io.Reader, name string) (bool, error) {
-	d, err := newStreamDecoder(stream)
-	if err != nil {
-		return false, err
-	}
-	wanted := string(settingKey(name))
-	for {
-		key, _, err := d.nextRecord()
-		if err == io.EOF {
-			return false, nil
-		}
-		if err != nil || string(key) >= wanted {
-			return string(key) == wanted, err
-		}
-	}
-}

@@ -363,7 +363,16 @@ func newHash(a digest.Algorithm) (hash.Hash, error) {
 
 // Open returns a reader for the blob d, and its size. The reader supports sendfile in package net. Open
 // waits for no write.
-func (s *Store) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return s.openForReading(d, true)
+}
+
+// Peek is Open, but does not mark the blob as used.
+func (s *Store) Peek(d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return s.openForReading(d, false)
+}
+
+func (s *Store) openForReading(d digest.Digest, isUse bool) (io.ReadSeekCloser, int64, error) {
 	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
@@ -372,7 +381,7 @@ func (s *Store) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	if !oci.IsPassiveRead(ctx) {
+	if isUse {
 		s.touchOnRead(d, info)
 	}
 	return s.newBlobReader(d, f), info.Size(), nil

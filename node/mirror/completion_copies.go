@@ -41,5 +41,5 @@ func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs 
 // copyFromMesh caches j's blob on this node by fetching it from other members, not from the upstream. It
 // serves requests that have FromMesh set.
 func (m *Mirror) copyFromMesh(ctx context.Context, j *fetchJob) error {
-	return m.blobs.Fetch(ctx, j.Digest)
+	return m.blobs.Fetch(ctx, "", j.Digest)
 }

@@ -391,7 +391,7 @@ func (m *Mirror) importBlob(ctx context.Context, j *fetchJob) error {
 		read.Partial = &oci.PartialRead{Size: j.Size}
 	}
 	for try := 1; ; try++ {
-		err := m.blobs.Import(oci.WithRead(ctx, j.Digest, read), j.Digest, j.Resume, j.markStarted)
+		err := m.blobs.Import(ctx, j.Digest, read, j.Resume, j.markStarted)
 		if err == nil {
 			m.recordDownload(ctx, j)
 		}

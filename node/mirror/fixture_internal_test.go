@@ -255,6 +255,10 @@ type fakeBlobs struct {
 
 func (b *fakeBlobs) Adopt(_ context.Context, d digest.Digest) error { return b.failures[d] }
 
+func (b *fakeBlobs) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return b.Open(ctx, d)
+}
+
 func (b *fakeBlobs) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	b.readers++
 	return fakeBlobReader{strings.NewReader(b.contents[d]), b}, int64(len(b.contents[d])), b.failures[d]

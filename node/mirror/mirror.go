@@ -65,10 +65,11 @@ type Catalog interface {
 // Blobs is the mesh's blob storage. mesh.Blobs implements it.
 type Blobs interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	OpenFor(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Adopt(ctx context.Context, d digest.Digest) error
-	Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error
-	Fetch(ctx context.Context, d digest.Digest) error
+	Import(ctx context.Context, d digest.Digest, read oci.Read, resume bool, grows func()) error
+	Fetch(ctx context.Context, repo string, d digest.Digest) error
 	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
 }
 

@@ -23,15 +23,14 @@ type blobRead struct {
 }
 
 // Open implements api.Mirror. A blob that the mesh has is served even if the upstream fails.
-func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return nil, 0, err
 	}
-	ctx, read := oci.TakeRead(ctx, d)
 	r := &blobRead{Read: read, upstream: u, request: fetchRequest{Repo: repo, Name: name, Digest: d}}
 	if r.IsPassive {
-		if f, size, err := m.blobs.Open(oci.WithRead(ctx, d, r.Read), d); err == nil {
+		if f, size, err := m.blobs.OpenFor(ctx, d, r.Read); err == nil {
 			return m.authorizeRead(ctx, r, f, size)
 		}
 		r.IsPassive = false // a blob that the mesh lacks is fetched as for any client
@@ -104,7 +103,7 @@ func (m *Mirror) awaitFetcher(ctx context.Context, r *blobRead) error {
 func (m *Mirror) openForRead(ctx context.Context, r *blobRead) (io.ReadSeekCloser, int64, error) {
 	u := r.upstream
 	d := r.request.Digest
-	f, size, err := m.blobs.Open(oci.WithRead(ctx, d, r.Read), d)
+	f, size, err := m.blobs.OpenFor(ctx, d, r.Read)
 	if err != nil && m.mustStream(u, r.job, err) {
 		f, size, r.isFetched, err = m.streamBlob(ctx, r.request, r.Read)
 	}

@@ -193,7 +193,7 @@ func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest, read oci.Read
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
 	j.interest.SetAwaited(true)
 	remove := m.streamedBlobs.add(j)
-	if f, size, err = m.blobs.Open(oci.WithRead(ctx, req.Digest, read), req.Digest); err != nil {
+	if f, size, err = m.blobs.OpenFor(ctx, req.Digest, read); err != nil {
 		remove()
 		return nil, 0, false, err
 	}

@@ -153,7 +153,7 @@ type hookedImports struct {
 	onImport func(digest.Digest) error
 }
 
-func (b hookedImports) Import(_ context.Context, d digest.Digest, _ bool, _ func()) error {
+func (b hookedImports) Import(_ context.Context, d digest.Digest, _ oci.Read, _ bool, _ func()) error {
 	return b.onImport(d)
 }
 

@@ -39,7 +39,7 @@ var homes = map[string][]string{
 	"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 	"golang.org/x/crypto":                 {"api/auth"},
 	"github.com/prometheus/client_golang": {"node"},
-	"github.com/Masterminds/semver":       {"node/mirror/internal/syncs"},
+	"github.com/Masterminds/semver":       {"node/mirror/internal/syncs", "node/internal/window"},
 	"github.com/sigstore":                 {"node/internal/signing"},
 	"github.com/digitorus/timestamp":      {"deploy/test/sigstoretest"},
 	"github.com/secure-systems-lab":       {"node/internal/signing"},

@@ -46,12 +46,12 @@ type arrival struct {
 }
 
 // startArrival opens the blob d in the background, and keeps it open until close.
-func (s *Service) startArrival(ctx context.Context, d digest.Digest, open oci.BlobOpener) *arrival {
+func (s *Service) startArrival(ctx context.Context, d digest.Digest, read oci.Read, open oci.BlobOpener) *arrival {
 	ctx, cancel := context.WithCancel(ctx)
 	a := &arrival{service: s, digest: d, cancel: cancel, opened: make(chan struct{})}
 	a.holding.Go(func() {
 		var blob io.ReadCloser
-		if blob, a.err = open(ctx); a.err != nil {
+		if blob, a.err = open(ctx, read); a.err != nil {
 			close(a.opened)
 			return
 		}

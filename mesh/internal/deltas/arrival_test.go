@@ -30,7 +30,7 @@ func (e *endlessArrival) ReceivedBytes(digest.Digest) int64                 { re
 func (e *endlessArrival) LookUpSizes(ds []digest.Digest) []int64            { return make([]int64, len(ds)) }
 func (e *endlessArrival) HasProvenCopy(context.Context, digest.Digest) bool { return false }
 
-func (e *endlessArrival) OpenAnywhere(context.Context, digest.Digest) (io.ReadCloser, error) {
+func (e *endlessArrival) OpenAnywhere(context.Context, digest.Digest, oci.Read) (io.ReadCloser, error) {
 	e.opens++
 	return io.NopCloser(strings.NewReader(e.head)), nil
 }
@@ -44,7 +44,7 @@ func askForArrivingBlob(t *testing.T, s *Service, q Request, readable digest.Dig
 	q.format = deltaFormat2
 	q.SetHeaders(r.Header)
 	w := httptest.NewRecorder()
-	if !s.ServeClient(w, r, digest.FromString("arriving"), 1<<20, func(d digest.Digest) bool { return d == readable }) {
+	if !s.ServeClient(w, r, digest.FromString("arriving"), 1<<20, func(d digest.Digest) bool { return d == readable }, nil) {
 		return "whole: " + w.Header().Get(deltaResultHeader)
 	}
 	switch body := w.Body.Bytes(); {
@@ -119,7 +119,7 @@ func TestSendersThatWaitForEachOtherGiveUp(t *testing.T) {
 			wire, out := io.Pipe()
 			go func() {
 				defer out.Close()
-				services[1-i].ServeClient(pipeResponse{httptest.NewRecorder(), out}, r, blob, 1<<20, func(digest.Digest) bool { return true })
+				services[1-i].ServeClient(pipeResponse{httptest.NewRecorder(), out}, r, blob, 1<<20, func(digest.Digest) bool { return true }, nil)
 			}()
 			go func() {
 				body := s.links.LimitResponseBody(t.Context(), wire, "far", -1, rx.download.CurrentCause, func() {})

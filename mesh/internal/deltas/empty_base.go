@@ -56,7 +56,7 @@ func (s *Service) dropUselessEmptyBase(ctx context.Context, q Request, size int6
 
 // isUncompressed reports whether the blob d is neither gzip nor zstd. It stores no copy on this node.
 func (s *Service) isUncompressed(ctx context.Context, d digest.Digest) bool {
-	blob, err := s.transport.OpenAnywhere(oci.WithPassiveRead(ctx, true), d)
+	blob, err := s.transport.OpenAnywhere(ctx, d, oci.Read{IsPassive: true})
 	if err != nil {
 		return false
 	}

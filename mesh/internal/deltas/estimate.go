@@ -19,9 +19,6 @@ import (
 type RemoteReceiver struct {
 	Has     map[digest.Digest]bool // its blobs
 	Formats []string               // its result of ListFileFormats; none if it takes no deltas
-	// IsOlder says that it is of release 0.5, which names no formats. That one accepts only deltaFormat2, and asks
-	// for no delta below MinAwaitedBlobSize.
-	IsOlder bool
 	// MayUseBase, if not nil, reports whether the mesh has the right to a delta from one of its blobs.
 	MayUseBase func(digest.Digest) bool
 }
@@ -52,9 +49,9 @@ func (s *Service) NewEstimator() *Estimator {
 func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descriptor, to RemoteReceiver) (length int64, result string, _ error) {
 	s := e.service
 	switch {
-	case blob.Size < MinBlobSize, to.IsOlder && blob.Size < MinAwaitedBlobSize:
+	case blob.Size < MinBlobSize:
 		return blob.Size, ResultTooSmall, nil
-	case !s.CanReceive(), !to.IsOlder && !slices.Contains(to.Formats, deltaFormat2.String()):
+	case !s.CanReceive(), !slices.Contains(to.Formats, deltaFormat2.String()):
 		return blob.Size, ResultUnsupported, nil
 	}
 	q := s.newFileRequest(ctx, repo, blob, to.Has, to.Formats)

@@ -42,13 +42,15 @@ type exchange struct {
 }
 
 // ServeClient answers a client's GET of the blob d with a delta, if the client accepts one and one
-// can be made. Otherwise it returns false, and the caller must send the blob. If this node lacks the blob, the
-// oci.BlobOpener of the request fetches it, and by default the other members are asked.
+// can be made. Otherwise it returns false, and the caller must send the blob. If this node lacks the blob,
+// open fetches it. If open is nil, the other members are asked.
 //
 // readable reports whether the client may read a blob. Bases that it may not read are ignored
 // without a lookup: a delta reveals which parts of its base are in d, and even the reason for no
 // delta can reveal that the mesh has the base.
-func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool) bool {
+func (s *Service) ServeClient(
+	w http.ResponseWriter, r *http.Request, d digest.Digest, size int64, readable func(digest.Digest) bool, open oci.BlobOpener,
+) bool {
 	if s.scratch == nil {
 		return false
 	}
@@ -59,7 +61,7 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 	}
 	q.bases = slices.DeleteFunc(q.bases, func(d digest.Digest) bool { return !readable(d) })
 	// A client may reach any zone, whereas a member asks the nodes that hold its layers.
-	x := exchange{Request: q, size: size, w: w, r: r, open: oci.BlobOpenerOf(r.Context()), mayFetchBase: s.self.HasOtherZones()}
+	x := exchange{Request: q, size: size, w: w, r: r, open: open, mayFetchBase: s.self.HasOtherZones()}
 	x.isForClient = true
 	if x.open == nil {
 		x.open = s.openerFromMembers(d)
@@ -76,7 +78,9 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 }
 
 func (s *Service) openerFromMembers(d digest.Digest) oci.BlobOpener {
-	return func(ctx context.Context) (io.ReadCloser, error) { return s.transport.OpenAnywhere(ctx, d) }
+	return func(ctx context.Context, read oci.Read) (io.ReadCloser, error) {
+		return s.transport.OpenAnywhere(ctx, d, read)
+	}
 }
 
 // ServePeer answers a member's request q for a blob of the given size with a delta, if the member accepts one and
@@ -88,7 +92,9 @@ func (s *Service) ServePeer(w http.ResponseWriter, r *http.Request, q Request, s
 	}
 	sent, isServed := s.serve(exchange{
 		Request: q, size: size, w: w, r: r,
-		open:      func(ctx context.Context) (io.ReadCloser, error) { return s.transport.OpenGrowing(ctx, q.digest) },
+		open: func(ctx context.Context, _ oci.Read) (io.ReadCloser, error) {
+			return s.transport.OpenGrowing(ctx, q.digest)
+		},
 		beginBody: func() io.Writer { return s.links.BlobResponseWriter(w, r) },
 	})
 	s.self.Stats.Update(func(s *peers.Stats) { s.BytesToPeers += sent })
@@ -173,13 +179,8 @@ func (s *Service) findRemoteBase(ctx context.Context, x exchange) digest.Digest 
 
 // awaitBlob fetches the blob d, which the delta of x needs. If it returns deferRequest, it has answered x.
 func (s *Service) awaitBlob(ctx context.Context, x exchange, d digest.Digest, open oci.BlobOpener, hasLayerBase bool) waitDecision {
-	if x.waitsForDelta {
-		_, read := oci.TakeRead(ctx, d)
-		read.IsPatient = true
-		read.IsUrgent = x.isUrgent
-		ctx = oci.WithRead(ctx, d, read)
-	}
-	a := s.startArrival(ctx, d, open)
+	read := oci.Read{IsPatient: x.waitsForDelta, IsUrgent: x.waitsForDelta && x.isUrgent}
+	a := s.startArrival(ctx, d, read, open)
 	defer a.close()
 	decision := a.decideWait(ctx, x.Request, hasLayerBase)
 	if decision == deferRequest {

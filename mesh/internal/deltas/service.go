@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -41,7 +42,7 @@ type Transport interface {
 	// IsArriving reports whether that download is to a local copy, and makes progress.
 	IsArriving(d digest.Digest) bool
 	// OpenAnywhere opens d as for a client, and downloads it from other members if necessary.
-	OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
+	OpenAnywhere(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadCloser, error)
 	// OpenGrowing opens this node's copy of d, which may be growing. It starts no download.
 	OpenGrowing(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
 	// HasProvenCopy reports whether a node that is up says that it holds d.

@@ -39,8 +39,7 @@ func (t deltaTransport) IsArriving(d digest.Digest) bool {
 	return t.IsReceiving(d) || (lastDelivery != nil && time.Since(*lastDelivery) < t.self.Timeouts.Stall)
 }
 
-func (t deltaTransport) OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {
-	ctx, read := oci.TakeRead(ctx, d)
+func (t deltaTransport) OpenAnywhere(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadCloser, error) {
 	f, _, err := t.Open(ctx, d, read)
 	return f, err
 }

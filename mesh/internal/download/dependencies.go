@@ -13,6 +13,7 @@ import (
 // Store is this node's disk. mesh.Local describes the methods.
 type Store interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	Peek(d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
 	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error

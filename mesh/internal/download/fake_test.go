@@ -218,9 +218,9 @@ type fakeDisk struct {
 	obtainErrs []error               // of the next calls of ObtainFrom, as when they join a download that fails
 	onCheck    func(*fakeDisk) error // replaces the work of Check; may be nil
 
-	checks int      // calls of Check
-	read   oci.Read // of the last call of Open
-	sender Sender   // of the last call of ObtainFrom
+	checks  int    // calls of Check
+	wasUsed bool   // Open was called, and not only Peek
+	sender  Sender // of the last call of ObtainFrom
 }
 
 // storedCopyMu orders the changes of a fakeDisk's copy and the calls of Has, which progress reports make in the
@@ -245,8 +245,12 @@ func (s *fakeDisk) Full() error                  { return s.writeErr }
 
 func (s *fakeDisk) Touch(d digest.Digest) (int64, bool) { return int64(len(s.blob)), s.Has(d) }
 
-func (s *fakeDisk) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	_, s.read = oci.TakeRead(ctx, d)
+func (s *fakeDisk) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	s.wasUsed = true
+	return s.Peek(d)
+}
+
+func (s *fakeDisk) Peek(d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if s.readErr != nil || !s.Has(d) {
 		return nil, 0, cmp.Or[error](s.readErr, oci.ErrBlobUnknown)
 	}

@@ -42,7 +42,7 @@ func (svc *Service) openLocalOrRemote(
 // openLocal opens this node's complete copy of d. The store marks it as used, unless the read is passive.
 func (svc *Service) openLocal(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
 	if read.IsPassive {
-		ctx = oci.WithRead(ctx, d, read)
+		return svc.local.Peek(d)
 	}
 	return svc.local.Open(ctx, d)
 }

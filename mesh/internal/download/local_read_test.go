@@ -56,7 +56,7 @@ func TestPassiveReadLeavesNoTrace(t *testing.T) {
 			defer f.Close()
 
 			got, err := io.ReadAll(f)
-			if string(got) != goodCopy || err != nil || !m.disk.read.IsPassive || m.disk.blob != disk.blob {
+			if string(got) != goodCopy || err != nil || m.disk.wasUsed || m.disk.blob != disk.blob {
 				t.Errorf("read %q, %v, and left the disk as %+v; want the blob, and neither a use nor a copy", got, err, m.disk)
 			}
 			for _, r := range m.listRequests("head", "blob") {

@@ -33,9 +33,9 @@ type Config struct {
 // Copier moves blobs between this node and others. It is throttled until a client waits for the blob.
 type Copier interface {
 	// Download stores a durable copy of d on this node. ErrBlobUnknown means that every member denied having it.
-	Download(ctx context.Context, d digest.Digest, cause link.Cause) error
+	Download(ctx context.Context, repo string, d digest.Digest, cause link.Cause) error
 	// Prefetch is Download for a copy that counts towards the cache's size.
-	Prefetch(ctx context.Context, d digest.Digest) error
+	Prefetch(ctx context.Context, repo string, d digest.Digest) error
 	// Send sends the local copy of d to the given nodes, and returns how many copies it made.
 	Send(ctx context.Context, d digest.Digest, to []ring.Node, cause link.Cause) int
 	// Transfers returns the transfers that this node is receiving.

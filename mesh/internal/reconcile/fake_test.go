@@ -303,12 +303,12 @@ func (n *fakeNode) recordCopy(method string, cause link.Cause) {
 	n.copied = append(n.copied, fmt.Sprint(method, " ", cause))
 }
 
-func (n *fakeNode) Download(ctx context.Context, d digest.Digest, cause link.Cause) error {
+func (n *fakeNode) Download(ctx context.Context, _ string, d digest.Digest, cause link.Cause) error {
 	n.recordCopy("download", cause)
-	return n.Prefetch(ctx, d)
+	return n.Prefetch(ctx, "", d)
 }
 
-func (n *fakeNode) Prefetch(_ context.Context, d digest.Digest) error {
+func (n *fakeNode) Prefetch(_ context.Context, _ string, d digest.Digest) error {
 	if d <= n.failsUpTo {
 		return errors.New("this blob always fails")
 	}

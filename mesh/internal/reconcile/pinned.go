@@ -55,18 +55,18 @@ func (rc *Reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[dig
 	return kept, nil
 }
 
-// Prefetch downloads d into the cache, and records a failure for ListFailures.
-func (rc *Reconciler) Prefetch(ctx context.Context, d digest.Digest) error {
+// Prefetch downloads d into the cache, and records a failure for ListFailures. repo is as in oci.Read.
+func (rc *Reconciler) Prefetch(ctx context.Context, repo string, d digest.Digest) error {
 	err := rc.local.Full()
 	if err == nil {
-		err = rc.copier.Prefetch(ctx, d)
+		err = rc.copier.Prefetch(ctx, repo, d)
 	}
 	rc.failures.recordResult(d, 0, err)
 	return err
 }
 
 // KeepPinned downloads those of ds that this node lacks and must keep only for a pin.
-func (rc *Reconciler) KeepPinned(ctx context.Context, ds []digest.Digest) error {
+func (rc *Reconciler) KeepPinned(ctx context.Context, repo string, ds []digest.Digest) error {
 	kept, err := rc.keptOnlyForPins(rc.self.Members.Ring(), ds)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (rc *Reconciler) KeepPinned(ctx context.Context, ds []digest.Digest) error 
 	failed := make(chan error, len(missing))
 	for i, d := range missing {
 		err := window.start(ctx, sizes[i], func() bool {
-			err := rc.fetchPinned(ctx, d)
+			err := rc.fetchPinned(ctx, repo, d)
 			failed <- err
 			return err == nil
 		})
@@ -108,8 +108,8 @@ func (rc *Reconciler) KeepPinned(ctx context.Context, ds []digest.Digest) error 
 }
 
 // fetchPinned downloads d, and records the result.
-func (rc *Reconciler) fetchPinned(ctx context.Context, d digest.Digest) error {
-	err := rc.downloadUnlessHeld(ctx, d, link.CauseRepair)
+func (rc *Reconciler) fetchPinned(ctx context.Context, repo string, d digest.Digest) error {
+	err := rc.downloadUnlessHeld(ctx, repo, d, link.CauseRepair)
 	rc.failures.recordResult(d, 0, err)
 	if err != nil {
 		rc.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })

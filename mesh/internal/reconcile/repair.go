@@ -178,7 +178,7 @@ func (p *pass) fetchMissingCopy(ctx context.Context, r repairTask) error {
 	if r.hasStandIn && r.size > p.estimateRoom(p.evictableBytes.Load()) {
 		return oci.ErrDiskFull // an attempt in every pass would cost a request for each such blob
 	}
-	err := p.downloadUnlessHeld(ctx, r.digest, r.cause)
+	err := p.downloadUnlessHeld(ctx, "", r.digest, r.cause)
 	if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
 		err = errors.Join(err, p.recordLost(ctx, r.digest))
 	}
@@ -193,14 +193,14 @@ func (p *pass) fetchMissingCopy(ctx context.Context, r repairTask) error {
 }
 
 // downloadUnlessHeld stores a copy of d on this node, unless it has one or is full.
-func (rc *Reconciler) downloadUnlessHeld(ctx context.Context, d digest.Digest, cause link.Cause) error {
+func (rc *Reconciler) downloadUnlessHeld(ctx context.Context, repo string, d digest.Digest, cause link.Cause) error {
 	if rc.local.Has(d) {
 		return nil
 	}
 	if err := rc.local.Full(); err != nil {
 		return err
 	}
-	return rc.copier.Download(ctx, d, cause)
+	return rc.copier.Download(ctx, repo, d, cause)
 }
 
 // recordLost records d as lost after every member denied having it. It does nothing unless the

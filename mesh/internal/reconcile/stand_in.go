@@ -89,7 +89,7 @@ func (rc *Reconciler) ServeStandIn(w http.ResponseWriter, r *http.Request) error
 	}
 	ctx, cancel := context.WithTimeoutCause(r.Context(), rc.self.Timeouts.Answer, errStillFetching)
 	defer cancel()
-	err := rc.downloadUnlessHeld(ctx, req.Digest, cause)
+	err := rc.downloadUnlessHeld(ctx, "", req.Digest, cause)
 	switch {
 	case err == nil:
 		return peers.WriteJSON(w, ring.CopyHeld)

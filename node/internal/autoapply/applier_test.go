@@ -30,6 +30,8 @@ type mesh struct {
 	onChange func() // runs once, before the next commit
 }
 
+func (*mesh) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+
 func (m *mesh) Version() uint64 { return m.version }
 
 func (m *mesh) Sync(context.Context) error {

@@ -197,7 +197,7 @@ func (e *exportSource) writeBlob(ctx context.Context, b *format.Bundle, w format
 func (e *exportSource) readBlob(ctx context.Context, blob format.File, use func(io.Reader) error) (err error) {
 	var content io.ReadCloser
 	if repo, ok := e.unlinkedIn[blob.Digest]; ok {
-		content, _, err = e.cfg.Mirror.Open(ctx, repo, blob.Digest)
+		content, _, err = e.cfg.Mirror.Open(ctx, repo, blob.Digest, oci.Read{})
 	} else {
 		content, _, err = e.cfg.Blobs.OpenUncached(ctx, blob.Digest)
 	}

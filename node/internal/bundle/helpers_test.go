@@ -76,7 +76,7 @@ func (c cachingMirror) Blob(_ context.Context, _ string, d digest.Digest) (int64
 	return size, nil
 }
 
-func (c cachingMirror) Open(ctx context.Context, _ string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (c cachingMirror) Open(ctx context.Context, _ string, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
 	return c.store.Open(ctx, d)
 }
 

@@ -68,7 +68,7 @@ type Mirror interface {
 	Resolve(host, name string) (repo string, ok bool)
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
 	Blob(ctx context.Context, repo string, d digest.Digest) (size int64, err error)
-	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	Open(ctx context.Context, repo string, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
 }
 
 // Lists computes site lists; fleet.Centre implements it.

@@ -54,6 +54,8 @@ func Found(t testing.TB, changes ...func(*Mesh)) *metadata.Catalog {
 	for _, change := range changes {
 		change(&m)
 	}
+	m.Config.MinLevel = m.Self.Level // a test may write the data of an old level
+
 	// Founding may take no simulated time. Log times must still tell it from what the test does before and after.
 	time.Sleep(time.Millisecond)
 	defer time.Sleep(time.Millisecond)

@@ -79,6 +79,10 @@ type emptyBlob struct{ io.ReadSeeker }
 
 func (emptyBlob) Close() error { return nil }
 
+func (m *testMesh) OpenFor(ctx context.Context, d digest.Digest, _ oci.Read) (io.ReadSeekCloser, int64, error) {
+	return m.Open(ctx, d)
+}
+
 func (m *testMesh) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if _, ok := m.blobs.Load(d); !ok {
 		return nil, 0, oci.ErrBlobUnknown

@@ -10,8 +10,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -60,10 +61,8 @@ func routesIn(m *testMesh, file, pattern string, atLeast int) (paths []string) {
 
 func TestSiteCredential(t *testing.T) {
 	m := newTestMesh(t, 0)
-	policy, err := auth.ParseDocument([]byte(`{rules: [{who: ["*"], repositories: ["**"], allow: [pull, push, delete, list, admin]}], anonymous: {pull: ["public/**"]}}`))
-	m.must(err)
-	//lint:ignore SA1019 it sets the policy alone, without the checks of a whole document
-	_, err = m.nodes[0].auth.Apply(t.Context(), "test", policy, 0)
+	policy := []byte(`{rules: [{who: ["*"], repositories: ["**"], allow: [pull, push, delete, list, admin]}], anonymous: {pull: ["public/**"]}}`)
+	_, _, err := api.Document(m.catalog, m.nodes[0].auth, nil).Apply(t.Context(), policy, settings.ApplyOptions{})
 	m.must(err)
 	own, secret := m.push("pos/till", "v1", "till", ""), m.push("hr/pay", "v1", "pay", "")
 	ownBlob, secretBlob := m.pushBlob("pos/till", "till").String(), m.pushBlob("hr/pay", "pay").String()

@@ -38,19 +38,16 @@ type Catalog interface {
 
 // Config holds the dependencies of a Centre. The fields after Log are optional.
 type Config struct {
-	ID           string // of this node
-	Catalog      Catalog
-	Settings     settings.Store
-	Client       *http.Client    // for requests to other members
-	Alive        func() []string // IDs of the members that are up
-	FeatureLevel func() uint32   // not read
+	ID       string // of this node
+	Catalog  Catalog
+	Settings settings.Store
+	Client   *http.Client    // for requests to other members
+	Alive    func() []string // IDs of the members that are up
 	// PatternResolver returns a function that gives a repository pattern its form in this mesh, and
 	// reports whether it names an upstream.
 	PatternResolver func(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
 	Log             *slog.Logger
 
-	// Version is that of this node, such as v0.11.0. Without it, no site counts as outdated.
-	Version string
 	// Names are the hosts by which this node's flags name the mesh, the usual one first. Invalid ones are ignored.
 	Names []string
 	// SigningKeys returns the public keys with which this mesh signs bundles, for new sites.

@@ -67,7 +67,6 @@ func TestAReportConfirmsOnlyTheBlocksThatTheSiteHad(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 64)
-		m.nodes[0].cfg.Version = testVersion
 		s, old := m.addSite("new", "**"), m.addSite("old", "**")
 		m.setTestBlock("a", []byte("bad"))
 		m.setTestBlock("b", []byte("bad"))

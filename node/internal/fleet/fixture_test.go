@@ -156,8 +156,7 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 	log := slog.New(slog.DiscardHandler)
 	n.Connect(Config{
 		ID: id, Catalog: twoMembers{m.catalog}, Settings: api.Settings(m.catalog), Client: &http.Client{Transport: m}, Log: log,
-		Alive:        func() []string { return []string{raftID, otherID} },
-		FeatureLevel: func() uint32 { return api.MeshLevel(m.catalog) },
+		Alive: func() []string { return []string{raftID, otherID} },
 		PatternResolver: func(settings.Reader) (func(string) (string, bool), error) {
 			return func(pattern string) (string, bool) { return privateMirror{}.Resolve("", pattern) }, nil
 		},

@@ -35,7 +35,6 @@ func TestOutdatedSitesAreNotKnownToHoldTags(t *testing.T) {
 		for _, holds := range []bool{false, true} {
 			v := newRunningView("shop", sitelist.Runs{})
 			v.known.Report.Version = version
-			v.centreVersion = testVersion
 			if holds {
 				v.site.Settings = v.site.Settings.WithNewTagsHeld()
 			}
@@ -91,7 +90,6 @@ func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
-		m.nodes[0].cfg.Version = testVersion
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/till"})
 		m.addSite("shop", "**").report(0, sitelist.Report{Version: "v0.10.0"})

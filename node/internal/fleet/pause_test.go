@@ -14,7 +14,6 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
-		m.nodes[0].cfg.Version = testVersion
 		m.release("good")
 		shop, old := m.addSite("shop", "**"), m.addSite("old", "**")
 		pause := func(site string, holdsNewTags bool, want string) {

@@ -34,10 +34,9 @@ type siteView struct {
 	isOnline  bool
 	at        time.Time // when the view was made
 
-	withdrawals   *withdrawals
-	identityHash  string // of the centre's current sitelist.Identity
-	directives    string // hash of the current ones
-	centreVersion string // Config.Version
+	withdrawals  *withdrawals
+	identityHash string // of the centre's current sitelist.Identity
+	directives   string // hash of the current ones
 
 	// used has the images of known.Report.Use, if isUseKnown. Only a survey with WantsUse sets them.
 	used       usedImages
@@ -74,7 +73,6 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 	for i := range views {
 		views[i].withdrawals = &c.withdrawals
 		views[i].identityHash = identityHash
-		views[i].centreVersion = c.cfg.Version
 		views[i].list = e.listFor(views[i].site)
 		views[i].unmatched = unmatched
 		views[i].awaited = awaited

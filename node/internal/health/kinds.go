@@ -181,7 +181,7 @@ var Kinds = []Kind{
 	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes},
 	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "the quorum is lost", More: seeNodes},
 	{Code: UpgradeUnfinished, Severity: critical, Scope: wholeMesh, More: seeNodes,
-		Summary: "changes are refused until all members have been upgraded"},
+		Summary: "not all members have been upgraded"},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,
 		recovery: "no member is slow any more"},
 	{Code: MemberSilent, Severity: critical, Scope: wholeMesh, Summary: "a member is up, but does not answer", More: seeNodes},

@@ -151,7 +151,7 @@ func (k Kind) Remedy() string {
 	case BlockedRunning:
 		return "deploy a good image at the places that flotilla block list names, and delete the pods, Jobs and CronJobs that still have the blocked one"
 	case SitesOutdated:
-		return "upgrade these sites; they still get their images, but a site with an old version may ignore pauses and blocks"
+		return "upgrade the sites, whose versions flotilla edge list shows; they still get their images, but may ignore pauses and blocks"
 	case SiteRunningImages:
 		return "find the sites with flotilla edge list, and follow the cause that flotilla edge show gives for each image; usually it needs a pin for the site"
 	case BlockedTags:

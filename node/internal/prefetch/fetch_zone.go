@@ -150,11 +150,11 @@ func (w *worker) fetchRequestedBlob(ctx context.Context, t task, _ bool) error {
 // for a client, because the mesh may not have it yet.
 func (w *worker) cacheBlob(ctx context.Context, repo string, d digest.Digest) error {
 	if w.cfg.isMirrored(repo) {
-		f, _, err := w.cfg.Mirror.Open(ctx, repo, d)
+		f, _, err := w.cfg.Mirror.Open(ctx, repo, d, oci.Read{})
 		if err != nil {
 			return err
 		}
 		_ = f.Close()
 	}
-	return w.cfg.Blobs.Fetch(oci.WithRequestRepository(ctx, repo), d)
+	return w.cfg.Blobs.Fetch(ctx, repo, d)
 }

@@ -160,7 +160,7 @@ func (s *Service) Pinned(ds []digest.Digest) ([]bool, error) {
 	return pinned, err
 }
 
-// PinnedCopies implements mesh.PinCopies. Of several pins on a blob, the one with the most copies counts.
+// PinnedCopies implements mesh.Pins. Of several pins on a blob, the one with the most copies counts.
 func (s *Service) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	set, err := s.currentPins()
 	if err != nil || len(set.own) == 0 {

@@ -41,8 +41,8 @@ type Catalog interface {
 
 // Blobs copies and locates blobs in the mesh. mesh.Blobs implements it.
 type Blobs interface {
-	Keep(ctx context.Context, ds []digest.Digest) error
-	Fetch(ctx context.Context, d digest.Digest) error
+	Keep(ctx context.Context, repo string, ds []digest.Digest) error
+	Fetch(ctx context.Context, repo string, d digest.Digest) error
 	Wake()
 	Nudge(ctx context.Context, node string)
 	Where(ctx context.Context, ds []digest.Digest) (mesh.Whereabouts, error)
@@ -56,7 +56,7 @@ type Mirror interface {
 	Resolve(host, name string) (repo string, ok bool)
 	Names() func(repo string) bool
 	PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
-	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	Open(ctx context.Context, repo string, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
 
 	UpstreamRevisions() map[string]uint64
 	Wants(repo string) bool
@@ -141,7 +141,7 @@ func (c *Config) memberNames() map[string]admin.NodeName {
 }
 
 // Service is one node's part in prefetching. It implements api.Pinner, api.Sites, mesh.Pins and
-// mesh.PinCopies.
+// mesh.Pins.
 type Service struct {
 	*Locator
 	cfg          Config

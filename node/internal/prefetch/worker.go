@@ -270,7 +270,7 @@ func (w *worker) fetchPinnedBlobs(ctx context.Context, t task, isRetry bool) (li
 	}
 	var copyErr error
 	sawAll, err := w.cfg.Catalog.Parts(t.repo, t.digest, func(blobs []digest.Digest) error {
-		copyErr = cmp.Or(w.cfg.Blobs.Keep(oci.WithRequestRepository(ctx, t.repo), blobs), copyErr) // Keep skips blobs that are not pinned
+		copyErr = cmp.Or(w.cfg.Blobs.Keep(ctx, t.repo, blobs), copyErr) // Keep skips blobs that are not pinned
 		return ctx.Err()
 	})
 	if err = cmp.Or(err, copyErr); (err != nil || !sawAll) && ctx.Err() == nil {

@@ -49,7 +49,7 @@ func newFixture(t testing.TB, repos int) *fixture {
 	})
 	f.centre.Connect(fleet.Config{
 		ID: catalogtest.NodeID, Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
-		Alive: func() []string { return nil }, SummaryInterval: time.Hour, Version: "v0.11.0",
+		Alive: func() []string { return nil }, SummaryInterval: time.Hour,
 		LoadBlocks: func() (block.Set, error) { return *f.blocks.Load(), nil },
 		PatternResolver: func(settings.Reader) (func(string) (string, bool), error) {
 			return func(pattern string) (string, bool) { return pattern, false }, nil

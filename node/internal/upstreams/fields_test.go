@@ -55,6 +55,8 @@ type memorySettings struct {
 	memoryMesh *memoryMesh
 }
 
+func (memorySettings) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+
 func (s memorySettings) Version() uint64            { return s.memoryMesh.version }
 func (s memorySettings) Sync(context.Context) error { return nil }
 
@@ -72,7 +74,13 @@ func (s memorySettings) Change(_ context.Context, _ string, changes ...settings.
 
 // add returns the warnings or the error of adding an upstream, as text.
 func (m *memoryMesh) add(t *testing.T, u admin.Upstream) string {
-	result, err := settings.Put(t.Context(), memorySettings{memoryMesh: m}, "test", m.Store, u)
+	result, err := settings.Update(t.Context(), memorySettings{memoryMesh: m}, "test", func(p *settings.Plan) error {
+		normalized, err := m.Store.Normalize(p, u)
+		if err != nil {
+			return err
+		}
+		return m.Store.Put(t.Context(), p, normalized)
+	})
 	if err != nil {
 		return "error: " + err.Error()
 	}

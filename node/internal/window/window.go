@@ -5,6 +5,8 @@
 package window
 
 import (
+	"github.com/Masterminds/semver/v3"
+
 	"cmp"
 	"context"
 	"errors"
@@ -22,6 +24,14 @@ import (
 
 // PreviousVersion is the oldest version beside which this one runs.
 const PreviousVersion = "0.10.0"
+
+// IsOutdated reports whether a version such as v0.9.0-dev is older than PreviousVersion. One that cannot be read is not.
+func IsOutdated(version string) bool {
+	parsed, err := semver.NewVersion(version)
+
+	// The suffix makes the limit sort before the development builds of that version.
+	return err == nil && parsed.LessThan(semver.MustParse(PreviousVersion+"-0"))
+}
 
 // SelfReportPath is the peer route with which a member describes itself to other members.
 const SelfReportPath = "/node/about"

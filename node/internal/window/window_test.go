@@ -152,3 +152,22 @@ func TestNewNodeJoinsOnlyWithinTheWindow(t *testing.T) {
 		checkRefusal(t, name, c.CheckSeed(t.Context(), peers[0]), row.want)
 	}
 }
+
+func TestWhichVersionsAreOutdated(t *testing.T) {
+	for version, want := range map[string]bool{
+		"v0.1.0":                                 true,
+		"v0.9.9":                                 true,
+		"v0.9.0-dev.20260102030405-0123456789ab": true,
+		"v0.10.0":                                false,
+		"v0.10.0-dev.20260102030405-0123456789ab": false,
+		"v0.11.0+dirty": false,
+		"v1.0.0":        false,
+		"":              false,
+		"garbage":       false,
+		"v0.-1.0":       false,
+	} {
+		if got := IsOutdated(version); got != want {
+			t.Errorf("%q is outdated: %t, want %t", version, got, want)
+		}
+	}
+}

@@ -7,9 +7,6 @@ import (
 	"testing"
 
 	"github.com/Masterminds/semver/v3"
-
-	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestBuildOf(t *testing.T) {
@@ -54,9 +51,5 @@ func TestOneVersionNamesEverything(t *testing.T) {
 		if want := "\n" + field + ": " + sourceVersion + "\n"; !strings.Contains(strings.ReplaceAll(string(chart), `"`, ""), want) {
 			t.Errorf("Chart.yaml lacks %q", want)
 		}
-	}
-	described := oci.DescribeLevel(metadata.FeatureLevel)
-	if first, err := semver.NewVersion(strings.Fields(described)[1]); err != nil || first.GreaterThan(semver.MustParse(sourceVersion)) {
-		t.Errorf("the feature level of version %s needs %q", sourceVersion, described)
 	}
 }

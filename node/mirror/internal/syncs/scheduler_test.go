@@ -2,6 +2,7 @@ package syncs
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -34,6 +35,8 @@ func newMemorySettings() *memorySettings {
 }
 
 func (*memorySettings) Sync(context.Context) error { return nil }
+
+func (*memorySettings) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (m *memorySettings) Version() uint64 {
 	m.mu.Lock()
