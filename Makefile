@@ -66,10 +66,10 @@ house: ## check the imports, the pinned dependencies and each package's list of 
 	@go test -vet=off ./deploy/test/house
 
 reference: ## write the commands, settings, metrics, warnings and alerts in docs/reference again, from the code
-	@UPDATE_REFERENCE=1 go test -count=1 -run '^TestReferenceOf' ./cmd/flotilla/internal/commands ./node ./deploy/test/reference
+	@UPDATE_REFERENCE=1 go test -count=1 -run '^TestReferenceOf' ./cmd/flotilla/internal/commands ./node ./deploy/test/alerts
 
 reference-check: ## check that "make reference" would change nothing
-	@go test -vet=off -run '^TestReferenceOf' ./cmd/flotilla/internal/commands ./node ./deploy/test/reference
+	@go test -vet=off -run '^TestReferenceOf' ./cmd/flotilla/internal/commands ./node ./deploy/test/alerts
 
 apidiff: ## compare the three supported Go packages with the last release
 	@deploy/test/code/apidiff.sh

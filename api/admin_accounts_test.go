@@ -5,7 +5,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestChangeAdministrator(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // TestFormsOfDryRun deletes a tag, which has no dry run. Each form must either be refused, or be no request for one.

@@ -3,7 +3,7 @@ package api_test
 import (
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestAFormChangesOnlyTheTagThatItsPageShowed(t *testing.T) {

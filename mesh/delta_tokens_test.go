@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
+	"github.com/flotilla-registry/flotilla/internal/test/flushedgzip"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 

@@ -15,8 +15,8 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // pullWithRetries requests the layers at p, three at a time. It cancels each attempt after timeout, and requests the

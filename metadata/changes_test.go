@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -120,7 +121,7 @@ func TestEachOperationIsAChangeOrBookkeeping(t *testing.T) {
 		}
 	}
 
-	if name(&wire.Command{Op: &wire.Command_Settings{}}, LevelLifecycle-1) == "" || name(&wire.Command{Op: &wire.Command_Settings{}}, LevelLifecycle) != "" {
+	if name(&wire.Command{Op: &wire.Command_Settings{}}, state.LevelLifecycle-1) == "" || name(&wire.Command{Op: &wire.Command_Settings{}}, state.LevelLifecycle) != "" {
 		t.Error("a setting without an audit entry: want it to count only at the levels without a trail")
 	}
 	if got := name(&wire.Command{Op: &wire.Command_Unlink{Unlink: &wire.Unlink{UnlessPermanent: true}}}, FeatureLevel); got != "" {

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // A power cut takes the last writes to the state and to the marks, and destroys an entry that the voter has acknowledged.

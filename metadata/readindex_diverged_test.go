@@ -8,9 +8,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // A member that has applied more entries than the leader, from a log that the mesh has lost, confirms no read.

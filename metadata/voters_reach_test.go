@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // isLinkBroken is Config.IsLinkBroken.
@@ -119,7 +119,7 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
 	}
-	moves, _ := simulateLeadership(7200, level, func(int) string { return "" }, func(_ int, leader string) string { return leader })
+	moves, _ := simulateLeadership(7200, func(int) string { return "" }, func(_ int, leader string) string { return leader })
 	if late := slices.DeleteFunc(slices.Clone(moves), func(second int) bool { return second < 3600 }); len(late) > 6 {
 		t.Errorf("if whoever leads is slow, leadership keeps moving: %v", moves)
 	}

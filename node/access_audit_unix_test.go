@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // TestAuditLogRotation: after the file was renamed, as log rotation does, a

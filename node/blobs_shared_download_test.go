@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // sharedLayerSize is large enough to be fetched in ranges, and takes 15 s on the link of a farEnd.

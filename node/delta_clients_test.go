@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // containerd gives up after these times without headers, and without a byte of the body.

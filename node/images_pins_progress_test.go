@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // missingPins returns what the status of node i says about pinned blobs.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // newDrainingTwin drains node 1 of a new mesh, and returns its twin. The node itself stays, in a stop delay of an hour.

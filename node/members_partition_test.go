@@ -11,8 +11,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // peerFirewall blocks the peer port between zones. Gossip is not affected.

@@ -6,8 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // atLevel lets a node announce an old feature level and accept changes there, so that it stores what that level does.
@@ -75,6 +76,11 @@ func TestOldMeshIsReadOnlyUntilItsLastMemberIsUpgradedOrRemoved(t *testing.T) {
 					if !strings.Contains(string(got.body), refusal) {
 						t.Errorf("%s is refused with %s, want the name of the missing member", what, got.body)
 					}
+				}
+
+				c.awaitWarningCode(1, health.UpgradeUnfinished, refusal)
+				if got := c.nodes[1].Status(t.Context()).Health; !strings.Contains(got, refusal) {
+					t.Errorf("the health is %q, want the refusal", got)
 				}
 
 				finish(c)

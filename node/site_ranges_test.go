@@ -4,11 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // awaitTagList waits until every node lists these tags of repo, in one page and in pages of one tag.
@@ -96,6 +97,14 @@ func TestARecallNamesWhatRangesStillSelect(t *testing.T) {
 		}
 		h.newShop(1, func(cfg *Config) { cfg.Version = "v0.9.0" })
 		h.awaitShop(admin.SiteComplete, "", till)
+
+		for maySeeNames, want := range map[bool]string{true: "0.10.0: 1 (shop-1)", false: "0.10.0: 1"} {
+			s := h.nodes[0].statusForClient(t.Context(), maySeeNames)
+			hasNote := slices.ContainsFunc(s.Notes, func(note string) bool { return strings.HasSuffix(note, want) })
+			if isNamed := strings.Contains(fmt.Sprint(s.Warnings), "shop-1"); !hasNote || isNamed != maySeeNames {
+				t.Errorf("a client that may see names (%t) gets %q and %v, want a note that ends with %q", maySeeNames, s.Notes, s.Warnings, want)
+			}
+		}
 
 		warnings := fmt.Sprint(h.recallImage("pos/till", till).Warnings)
 		wantText(t, []byte(warnings), "still select pos/chart:1.1.0", "listing the blocked image; upgrade shop-1")

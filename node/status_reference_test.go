@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/reference"
+	"github.com/flotilla-registry/flotilla/internal/test/reference"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 

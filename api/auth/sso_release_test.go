@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestWhoMayReleaseAName(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestRefusedConfirmationIsAnError(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/progress"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // recorder answers every request itself with one status, so nothing reaches the network.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func mustParseKeys(t testing.TB, text string) idp.KeySet {

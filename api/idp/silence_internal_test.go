@@ -3,8 +3,8 @@ package idp
 import (
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestDroppedPackets(t *testing.T) {

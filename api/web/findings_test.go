@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/api/web"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 const (

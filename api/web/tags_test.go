@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // previewTag fills in the form "Tag or promote" on the page of an image.

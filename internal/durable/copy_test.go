@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 )
 
 func TestCopyIsWrittenLastAndRemovedFirst(t *testing.T) {

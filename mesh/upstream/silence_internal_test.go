@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestDroppedPackets(t *testing.T) {

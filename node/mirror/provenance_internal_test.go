@@ -50,7 +50,7 @@ func TestAnUpstreamMustSendAStoredBlobBeforeItsRepositoryMayUseIt(t *testing.T) 
 			return err
 		}},
 		"a pull": {use: func(m *loneMirror) error {
-			content, _, err := m.Open(m.t.Context(), mirroredRepo, secret.Digest)
+			content, _, err := m.Open(m.t.Context(), mirroredRepo, secret.Digest, oci.Read{})
 			if err != nil {
 				return err
 			}

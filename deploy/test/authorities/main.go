@@ -6,7 +6,7 @@ import (
 	"log"
 	"net/http"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
+	"github.com/flotilla-registry/flotilla/internal/test/sigstoretest"
 )
 
 func main() {

@@ -3,7 +3,7 @@
 # beside all others. RACE=1 adds the race detector, which needs a C compiler and several times the CPU; RACE_NODE=0 exempts those
 # two from it, and those in slow_with_race. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests
 # that run at once.
-# TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock. CHECK_SEED (the file seed) decides
+# TEST_SOCKETS=1 runs the tests that use internal/test/simnet on sockets and the wall clock. CHECK_SEED (the file seed) decides
 # the cases of property tests. Temporary files are in memory where there is room, unless TMPDIR is set.
 #
 #   unit.sh [FLAG...]    the flags go to "go test", such as -short

@@ -41,11 +41,11 @@ var homes = map[string][]string{
 	"github.com/prometheus/client_golang": {"node"},
 	"github.com/Masterminds/semver":       {"node/mirror/internal/syncs", "node/internal/window"},
 	"github.com/sigstore":                 {"node/internal/signing"},
-	"github.com/digitorus/timestamp":      {"deploy/test/sigstoretest"},
+	"github.com/digitorus/timestamp":      {"internal/test/sigstoretest"},
 	"github.com/secure-systems-lab":       {"node/internal/signing"},
 	"github.com/spf13/cobra":              {"cmd/flotilla/internal/accesscmd", "cmd/flotilla/internal/commands", "cmd/flotilla/internal/fleetcmd", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/imagecmd", "cmd/flotilla/internal/nodecmd", "cmd/flotilla/internal/upstreamcmd", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/setupcmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 	"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
-	"github.com/moby/buildkit":            {"internal/stablegzip", "deploy/test/flushedgzip", "mesh/recode"},
+	"github.com/moby/buildkit":            {"internal/stablegzip", "internal/test/flushedgzip", "mesh/recode"},
 }
 
 type listed struct {

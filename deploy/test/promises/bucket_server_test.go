@@ -17,7 +17,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
+	"github.com/flotilla-registry/flotilla/internal/test/fakes3"
 )
 
 const blobPrefix = "blobs/sha256/"

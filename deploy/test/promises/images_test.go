@@ -16,7 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
+	"github.com/flotilla-registry/flotilla/internal/test/flushedgzip"
 )
 
 const (

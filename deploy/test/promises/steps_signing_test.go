@@ -17,7 +17,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
+	"github.com/flotilla-registry/flotilla/internal/test/sigstoretest"
 )
 
 // signedTag is the only tag that needs a signature.

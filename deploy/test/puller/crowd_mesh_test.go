@@ -20,8 +20,9 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -32,9 +33,10 @@ var applicationLayers = []float64{9.5, 4.6, 12.3, 40.3, 0.001, 10.4, 0.25, 0.001
 // crowd is a mesh of whole nodes in simulated time.
 type crowd struct {
 	crowdSpec
-	t     *testing.T
-	nodes []*node.Node
-	hosts []*simnet.Network // of the nodes, and then of the upstream
+	t          *testing.T
+	nodes      []*node.Node
+	secretFile string
+	hosts      []*simnet.Network // of the nodes, and then of the upstream
 }
 
 // startCrowd starts the nodes of spec, which end with the test.
@@ -42,6 +44,7 @@ func startCrowd(t *testing.T, spec crowdSpec) *crowd {
 	const anyPort = "127.0.0.1:0"
 	c := &crowd{crowdSpec: spec, t: t}
 	dir := t.TempDir()
+	c.secretFile = filepath.Join(dir, "n0", "mesh.secret")
 	t.Cleanup(func() {
 		var stopping sync.WaitGroup
 		for _, n := range c.nodes {
@@ -62,7 +65,7 @@ func startCrowd(t *testing.T, spec crowdSpec) *crowd {
 		}
 		if i > 0 {
 			cfg.Join = []string{c.nodes[0].GossipAddr()}
-			cfg.SecretFile = filepath.Join(dir, "n0", "mesh.secret")
+			cfg.SecretFile = c.secretFile
 		}
 		n, err := node.Start(t.Context(), cfg)
 		c.check(err)
@@ -152,7 +155,13 @@ func (c *crowd) addUpstream(img image) string {
 		}
 		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
 	}))
-	_, err := c.nodes[0].AddUpstream(c.t.Context(), "test", admin.Upstream{Host: "up.example", URL: server.URL})
+
+	operator := client.New(client.Config{
+		Server:     "http://" + c.nodes[0].Addr(),
+		HTTPClient: simnet.Of(c.t).Client(),
+		Token:      func() (string, error) { return node.OperatorToken(c.secretFile, time.Now()) },
+	})
+	_, err := operator.AddUpstream(c.t.Context(), admin.Upstream{Host: "up.example", URL: server.URL})
 	c.check(err)
 	return "up.example/app"
 }

@@ -31,7 +31,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
+	"github.com/flotilla-registry/flotilla/internal/test/fakes3"
 )
 
 const (

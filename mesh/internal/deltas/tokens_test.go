@@ -15,7 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
+	"github.com/flotilla-registry/flotilla/internal/test/flushedgzip"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 )
 

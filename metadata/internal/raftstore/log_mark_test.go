@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 )
 
 // openLogIn opens the log "raft" in dir, and returns the channel of its fatal errors too.

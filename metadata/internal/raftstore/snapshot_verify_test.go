@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 

@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 

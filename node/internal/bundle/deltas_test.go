@@ -12,8 +12,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
-	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/flushedgzip"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // spellWords returns a word of eight bytes for each byte of numbers. Gzip finds about one match for each word.

@@ -12,8 +12,8 @@ import (
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestOnlyTheCentresOwnKeyMayWidenRightsAndMoveTheCentre(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 

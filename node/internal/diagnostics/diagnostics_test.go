@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestRecentLogIsBounded(t *testing.T) {

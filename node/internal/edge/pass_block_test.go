@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // applyWithBlock applies a list whose directives block bad, and checks that a dry run has predicted the result.

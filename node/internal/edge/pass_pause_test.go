@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func (m *testMesh) newPausedList(images ...sitelist.Image) sitelist.List {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func (m *testMesh) applyWithGrace(image sitelist.Image, withdrawn ...string) {

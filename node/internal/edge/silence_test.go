@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 func TestDroppedPackets(t *testing.T) {

@@ -27,8 +27,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/api/web"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
@@ -174,7 +174,7 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 	cfg.Node = id
 	cfg.Status = func(context.Context, bool) any { return "the status" }
 	cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }
-	cfg.Deltas = func(w http.ResponseWriter, r *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool) bool {
+	cfg.Deltas = func(w http.ResponseWriter, r *http.Request, _ digest.Digest, _ int64, readable func(digest.Digest) bool, _ oci.BlobOpener) bool {
 		w.Header().Set("Base-Readable", fmt.Sprint(r.Header.Get("Base") != "" && readable(digest.Digest(r.Header.Get("Base")))))
 		return false
 	}

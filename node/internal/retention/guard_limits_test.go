@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 // Each forecast is for a mesh with 100 tags and 100 untagged images.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
+	"github.com/flotilla-registry/flotilla/internal/test/fakes3"
 )
 
 func TestLeaseIsNotTakenFromARivalThatKeepsComingBack(t *testing.T) {

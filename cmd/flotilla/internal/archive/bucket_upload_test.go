@@ -13,7 +13,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
+	"github.com/flotilla-registry/flotilla/internal/test/fakes3"
 )
 
 func TestObjectOfAnotherSizeDoesNotCompleteALostUpload(t *testing.T) {

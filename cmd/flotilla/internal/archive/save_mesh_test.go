@@ -16,7 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
+	"github.com/flotilla-registry/flotilla/internal/test/fakes3"
 )
 
 func listKindsOfDamage() map[string]requestHook {

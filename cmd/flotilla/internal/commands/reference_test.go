@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/servecmd"
-	"github.com/flotilla-registry/flotilla/deploy/test/reference"
+	"github.com/flotilla-registry/flotilla/internal/test/reference"
 )
 
 func TestReferenceOfSettings(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
 const simulatedTimeout = 10 * time.Second

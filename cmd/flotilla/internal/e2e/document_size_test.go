@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
+	"github.com/flotilla-registry/flotilla/internal/test/sigstoretest"
 )
 
 // requireExportApplies applies both forms of the whole document, which must change nothing.

@@ -21,7 +21,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
+	"github.com/flotilla-registry/flotilla/internal/test/sigstoretest"
 	"github.com/flotilla-registry/flotilla/node"
 )
 

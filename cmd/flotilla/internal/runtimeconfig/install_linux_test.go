@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 )
 
 // The limit applies to the whole process, so the test must not run in parallel.

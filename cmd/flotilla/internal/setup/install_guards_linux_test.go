@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 )
 
 // newNodeFile returns the file of the node a, in a mesh with the node b.

@@ -1,4 +1,4 @@
-package reference
+package alerts
 
 import (
 	"os"
@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/flotilla-registry/flotilla/internal/test/reference"
 )
 
 // alertRule has the fields of a Prometheus rule that the manual shows.
@@ -41,7 +43,7 @@ func formatAlert(rule alertRule) string {
 		target := strings.Replace("../../"+manual, "../docs/", "", 1)
 		remedy += " See [" + path.Base(page) + "](" + target + ")."
 	}
-	return Row(Code(rule.Alert), rule.Labels.Severity, rule.For, formatAnnotation(rule.Annotations.Summary), remedy)
+	return reference.Row(reference.Code(rule.Alert), rule.Labels.Severity, rule.For, formatAnnotation(rule.Annotations.Summary), remedy)
 }
 
 func TestReferenceOfAlerts(t *testing.T) {
@@ -54,7 +56,7 @@ func TestReferenceOfAlerts(t *testing.T) {
 		t.Fatal(err)
 	}
 	var table strings.Builder
-	table.WriteString(Header("alert", "severity", "after", "summary", "remedy"))
+	table.WriteString(reference.Header("alert", "severity", "after", "summary", "remedy"))
 	for _, group := range file.Groups {
 		for _, rule := range group.Rules {
 			if rule.Annotations.Remedy == "" {
@@ -63,5 +65,5 @@ func TestReferenceOfAlerts(t *testing.T) {
 			table.WriteString(formatAlert(rule))
 		}
 	}
-	Check(t, "../../../docs/reference/alerts.md", table.String())
+	reference.Check(t, "../../../docs/reference/alerts.md", table.String())
 }
