@@ -7,8 +7,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// previewSiteLosses handles POST /flotilla/v1/site-losses. It is a route of its own, because an earlier release
-// would ignore a parameter for a dry run, and make the change.
+// previewSiteLosses handles POST /flotilla/v1/site-losses.
 func (s *server) previewSiteLosses(r *http.Request) (any, error) {
 	var proposal admin.SiteProposal
 	if err := decodeJSONBodyUpTo(r, settings.MaxSourceSize, &proposal); err != nil { // it can have all pins of a document

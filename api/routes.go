@@ -171,12 +171,12 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/transfer", methodHandlers{
 			"GET": s.requireOwnTransfer(getTransfer), "POST": s.requireOwnTransfer(resumeTransfer), "DELETE": s.requireOwnTransfer(cancelTransfer),
 		}},
-		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminOrAuditor(s.allowResume(exportTransfers, s.exportBundle))}},
-		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminOrAuditor(s.allowResume(importTransfers, s.importBundle))}},
+		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdmin(s.allowResume(exportTransfers, s.exportBundle))}},
+		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdmin(s.allowResume(importTransfers, s.importBundle))}},
 		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireAdminOrAuditor(s.getInventory)}},
-		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdminOrAuditor(s.ensureSigningKey)}},
+		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdmin(s.ensureSigningKey)}},
 		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{
-			"GET": s.requireAdminOrAuditor(s.listTrustedKeys), "PUT": s.requireAdminOrAuditor(s.trustKey), "DELETE": s.requireAdminOrAuditor(s.distrustKey),
+			"GET": s.requireAdminOrAuditor(s.listTrustedKeys), "PUT": s.requireAdmin(s.trustKey), "DELETE": s.requireAdmin(s.distrustKey),
 		}},
 		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireManager(s.listAccounts), "POST": s.requireManager(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireManager(s.removeAccount)}},

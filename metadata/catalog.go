@@ -376,15 +376,6 @@ func (c *Catalog) Status() Status {
 	return s
 }
 
-// IsOneOfSeveralVoters reports whether this node votes together with others.
-func (c *Catalog) IsOneOfSeveralVoters() bool {
-	if c.startedRaft.Load() == nil || c.IsReadOnly() {
-		return false
-	}
-	voters, _ := c.votersAndNonVoters()
-	return len(voters) > 1 && slices.Contains(voters, c.cfg.ID)
-}
-
 // StepDown transfers leadership to another live voter, if this node is the leader and there is one.
 // Call it before a planned stop, so that the others need not wait for an election timeout. Voters that
 // the most members reach are tried first, among them those that are not slow, and then those in the

@@ -11,7 +11,6 @@
 //	quorum.go              names a lost quorum in errors
 //	stall.go               suspends the part in Raft while the disk does not complete a write
 //	tasks.go               refusal of calls after Close, and batching of calls
-//	compat.go              deprecated names that a release exported
 //
 //	reads.go               reads, and the consistency that each needs
 //	reads_blobs.go         whether blobs are wanted or lost; resumable walks over all images

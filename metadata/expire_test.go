@@ -111,7 +111,7 @@ func TestExpire(t *testing.T) {
 		})
 		simnet.RunRow(t, "one voter is wrong", func(t *testing.T) {
 			must(t, others[1].Sync(ctx)) // it may lag behind the writes
-			dry, err := others[1].Expirable(ctx, others[1].cfg.Now(), 10)
+			dry, _, err := others[1].PreviewExpiry(ctx, others[1].cfg.Now(), 10)
 			if err != nil || len(dry) != 1 || dry[0].Repo != "r" || dry[0].Digest != idle || dry[0].Kind != CandidateLink || dry[0].Since.IsZero() {
 				t.Errorf("dry run: %+v %v", dry, err)
 			}
@@ -294,10 +294,10 @@ func TestExpireInParts(t *testing.T) {
 		link(0, links)
 		m.advance(25 * time.Hour)
 		link(links, links+1) // stays
-		if dry, err := n.Expirable(context.Background(), n.cfg.Now(), 7); err != nil || len(dry) != 7 {
+		if dry, _, err := n.PreviewExpiry(context.Background(), n.cfg.Now(), 7); err != nil || len(dry) != 7 {
 			t.Errorf("dry run of 7: %d %v", len(dry), err)
 		}
-		if dry, err := n.Expirable(context.Background(), n.cfg.Now(), 2*links); err != nil || len(dry) != links {
+		if dry, _, err := n.PreviewExpiry(context.Background(), n.cfg.Now(), 2*links); err != nil || len(dry) != links {
 			t.Errorf("dry run of all: %d %v", len(dry), err)
 		}
 		before := n.Status().Proposals
@@ -482,7 +482,7 @@ func TestLeftover(t *testing.T) {
 		n := newSettledMesh(t, 1, 1).leader()
 		left := func(want int64) Leftover {
 			t.Helper()
-			l, err := n.Leftover(ctx, n.cfg.Now())
+			_, l, err := n.PreviewExpiry(ctx, n.cfg.Now(), 0)
 			if err != nil || l.Bytes != want || l.Until.IsZero() != (want == 0) {
 				t.Errorf("%+v, %v; want %d bytes", l, err, want)
 			}
@@ -507,7 +507,7 @@ func TestLeftover(t *testing.T) {
 		}
 		n.skew.Add(int64(25 * time.Hour))
 		left(0)
-		if all, err := n.Expirable(ctx, n.cfg.Now(), 10); err != nil || len(all) != 2 {
+		if all, _, err := n.PreviewExpiry(ctx, n.cfg.Now(), 10); err != nil || len(all) != 2 {
 			t.Errorf("what goes now: %+v, %v", all, err)
 		}
 	})

@@ -16,7 +16,7 @@ import (
 // (raft_inbound.go). Such a replica learns of the leader from a heartbeat, which can arrive long before the
 // first entries that reveal the conflict. So each request for a read index, and each stream for them, names the
 // last entry that the asker has applied, and the leader refuses it unless its own log agrees. Once is enough
-// for a stream, because the asker's later entries come from the same log. Earlier releases ignore the parameter.
+// for a stream, because the asker's later entries come from the same log.
 
 const (
 	appliedEntryParam  = "applied"

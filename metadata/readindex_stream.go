@@ -23,7 +23,7 @@ import (
 //	query     id (8 bytes), kind (1), the asker's term or 0 (8)
 //	answer    id (8 bytes), value (8), length of the error (2), the error as oci.EncodeError writes it
 //
-// A stream is only a shortcut. While there is none, as with a member of an older version, each question
+// A stream is only a shortcut. While there is none, each question
 // is an HTTP request.
 const (
 	queryStreamPath     = "/metadata/queries"

@@ -119,7 +119,6 @@
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
 //	config_size.go            sizes with a unit
-//	compat.go                 released names whose implementation is in other packages
 //
 // Most tests start whole nodes. The prefix of a test file names its topic:
 //

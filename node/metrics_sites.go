@@ -32,7 +32,7 @@ func (n *Node) collectFleetMetrics(out scrape) {
 // collectUpdateMetrics exports what the last update of each site has taken on its link.
 func (n *Node) collectUpdateMetrics(out scrape) {
 	sum, wholeBytes := n.fleet.SumLastUpdates()
-	out.gauge("sites_update_unreported", "Sites that have enrolled and do not report what their updates take, such as those of older versions. Every node counts all sites.", float64(sum.Unreported))
+	out.gauge("sites_update_unreported", "Sites that have enrolled and do not report what their updates take. Every node counts all sites.", float64(sum.Unreported))
 	if sum.Sites == 0 { // a zero would claim that updates are free
 		return
 	}

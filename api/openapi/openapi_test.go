@@ -69,10 +69,10 @@ func readRoutes(t *testing.T) map[string]route {
 
 func TestOperationsMatchRoutes(t *testing.T) {
 	middleware := map[access]string{
-		forAdmins:           `require(Admin|AdminAndBundleSupport|FleetAdmin|RestorableRepository)\(`,
+		forAdmins:           `require(Admin|FleetAdmin|RestorableRepository)\(`,
 		forOperators:        `requireFailoverOperator\(`,
 		forAdminsUnlessOpen: `requireAdminUnlessOpen\(`,
-		forAuditors:         `require(AdminOrAuditor|AdminAndBundleSupport|FleetAdmin)\(`,
+		forAuditors:         `require(AdminOrAuditor|FleetAdmin)\(`,
 		forTeamAdmins:       `requireManager\(`,
 		forOwnAccount:       `requireAccountAfterSync\(`,
 		forAccounts:         `(requireAccount\(s\.\w+\)|requireOwnTransfer\()`,
@@ -86,7 +86,7 @@ func TestOperationsMatchRoutes(t *testing.T) {
 		forListersOfAny:     `branchOnOperatorToken\(s\.\w+, s\.withOptionalLogin\(`,
 		forAnyone:           `withOptionalLogin\(`,
 		forSites:            `requireSite\(`,
-		forEnrolmentTokens:  `requireFleet\(s\.enrolSite\)`,
+		forEnrolmentTokens:  `enrolSite$`,
 
 		forAuditorsOrPushers: `(requireAuditorOrPusher\(|requireOperatorOr\(s\.allowForecast,)`,
 		forWorkloads:         `requireAccountAfterSync\(s\.exchangeToken\)`,

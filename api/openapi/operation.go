@@ -55,9 +55,8 @@ func listParam(name, description string) parameter {
 	return parameter{name: name, in: "query", description: description, schema: object{"type": "array", "items": object{"type": "string"}}}
 }
 
-// switchParam is a boolean parameter. Its description warns of earlier releases, which may answer in a mixed mesh.
+// switchParam is a boolean parameter.
 func switchParam(name, description string) parameter {
-	description += " Earlier releases also take false as true, so omit the parameter to turn it off."
 	return parameter{name: name, in: "query", description: description, schema: object{"type": "boolean"}}
 }
 

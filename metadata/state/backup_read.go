@@ -57,18 +57,6 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 	return blobs, nil
 }
 
-// ReadBackupRepository returns the repository repo of the stream. Its maps are empty if the backup
-// has no such repository.
-//
-// Deprecated: use VisitBackupRepositories.
-func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
-	found := newBackupRepository()
-	if err := VisitBackupRepositories(stream, func(name string) bool { return name == repo }, func(_ string, r BackupRepository) { found = r }); err != nil {
-		return BackupRepository{}, err
-	}
-	return found, nil
-}
-
 // VisitBackupRepositories calls visit with each repository of the stream that include accepts, in the order
 // of their names. It holds one of them in memory at a time.
 func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, visit func(repo string, r BackupRepository)) error {

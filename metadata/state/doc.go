@@ -30,7 +30,6 @@
 //	rules_amend.go          adds references to manifests stored below level 5
 //	verdict.go              result codes of commands, and their errors
 //	levels.go               feature levels, and the level that each command needs
-//	compat.go               deprecated names that a release exported
 //
 //	types.go                exported data types
 //	epoch.go                Epoch, which changes with each disaster recovery

@@ -210,7 +210,7 @@ func (m *model) agreeStale(t *rapid.T, s *State) {
 	for later.expire(op, "") > 0 {
 	}
 	for at := range m.manifests {
-		stale, err := s.StaleManifest(at[0], digest.Digest(at[1]))
+		stale, err := s.IsStaleAfter(at[0], digest.Digest(at[1]), s.Cluster().UntaggedAfter)
 		if err != nil || (!stale && later.manifests[at] == nil) {
 			t.Fatalf("clients are told that %v is there, and then it expires: %v", at, err)
 		}

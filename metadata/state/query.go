@@ -224,18 +224,6 @@ func (s *State) RepoKnown(repo string) (bool, error) {
 	return ok, nil
 }
 
-// HoldsNames reports whether any repository exists.
-//
-// Deprecated: list the repositories instead.
-func (s *State) HoldsNames() (bool, error) {
-	db, err := s.acquireDB()
-	if err != nil {
-		return false, err
-	}
-	defer s.mu.RUnlock()
-	return hasKeyWithPrefix(db, []byte{keyRepo})
-}
-
 // pageLimit returns the page size for p, with the default and the maximum applied.
 func pageLimit(p Page) int {
 	if p.N < 0 {

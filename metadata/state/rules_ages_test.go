@@ -146,7 +146,7 @@ func TestStaleManifest(t *testing.T) {
 			r.must(command(0, founderOfLevel(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}))
 			r.must(row.log...)
 			r.must(at(row.at, pushed("other", "x")))
-			if got, err := r.StaleManifest("a", digest.FromString("m")); err != nil || got != row.want {
+			if got, err := r.IsStaleAfter("a", digest.FromString("m"), r.Cluster().UntaggedAfter); err != nil || got != row.want {
 				t.Errorf("stale %v %v, want %v", got, err, row.want)
 			}
 		})

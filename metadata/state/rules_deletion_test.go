@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"maps"
 	"testing"
 	"time"
@@ -80,8 +81,16 @@ func TestDeletionRules(t *testing.T) {
 func TestBackupHasTheTimesOfTags(t *testing.T) {
 	r := newReplica(t)
 	r.must(command(0, imageOf("a", "m", []string{"old"})), command(0, founderOfLevel(LevelHistory)), command(1, imageOf("a", "n", []string{"new"})))
-	backup, err := ReadBackupRepository(bytes.NewReader(r.stream()), "a")
+	backup, err := readBackupRepository(bytes.NewReader(r.stream()), "a")
 	if want := map[string]int64{"old": 0, "new": epoch + int64(time.Minute)}; err != nil || !maps.Equal(backup.TagTimes, want) {
 		t.Errorf("got %v, %v; want %v", backup.TagTimes, err, want)
 	}
+}
+
+func readBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
+	found := newBackupRepository()
+	if err := VisitBackupRepositories(stream, func(name string) bool { return name == repo }, func(_ string, r BackupRepository) { found = r }); err != nil {
+		return BackupRepository{}, err
+	}
+	return found, nil
 }

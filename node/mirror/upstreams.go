@@ -97,19 +97,8 @@ func (m *Mirror) upstreamForPeer(ctx context.Context, repo string) (*upstreamCon
 	return m.upstreamFor(repo)
 }
 
-// Check implements api.UpstreamKeeper.CheckUpstream.
+// Check returns u as it would be stored, or the reason why it is invalid.
 func Check(u admin.Upstream) (admin.Upstream, error) { return upstreams.Normalize(u) }
-
-// Settings implements api.UpstreamKeeper.UpstreamSettings.
-func (m *Mirror) Settings() (specs []admin.Upstream, err error) {
-	set, err := m.upstreams.Load()
-	for _, u := range set.All() {
-		if !u.Removed {
-			specs = append(specs, u.Spec())
-		}
-	}
-	return specs, err
-}
 
 // Add implements api.UpstreamKeeper.AddUpstream.
 func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {

@@ -97,7 +97,7 @@ var directNetworkUse = regexp.MustCompile(
 
 // TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
 func TestOneNetwork(t *testing.T) {
-	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|internal/outbound$|internal/network$)|test$`)
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|internal/test/|api/client$|internal/outbound$|internal/network$)|test$`)
 	for _, p := range packages(t) {
 		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
 			continue

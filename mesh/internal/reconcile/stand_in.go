@@ -18,7 +18,7 @@ import (
 // A node does not know for which blobs it should stand in, unless it asks about all blobs of the mesh. So a full owner
 // stays responsible for its copy: it has the stand-in fetch the blob, and fetches its own once it has room.
 
-// StandInPath is the peer route that takes a standInRequest. Versions up to 0.4 do not serve it.
+// StandInPath is the peer route that takes a standInRequest.
 const StandInPath = "/blobs/stand-in"
 
 // standInRequest asks a member to fetch a blob. The answer is a ring.CopyState; CopyMissing means that the download

@@ -19,12 +19,7 @@ var (
 	errRevoked  = oci.ErrUnauthorized.Because("the site's credential was revoked")
 )
 
-// AwaitList implements api.SiteServer.
-func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Duration) ([]byte, error) {
-	return c.AwaitListOrDirectives(ctx, name, have, "", wait)
-}
-
-// AwaitListOrDirectives is AwaitList for a site that has named the hash of its directives.
+// AwaitListOrDirectives implements api.Fleet.
 func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directives string, wait time.Duration) ([]byte, error) {
 	select {
 	case <-c.stopping: // an empty answer would make the site ask again at once

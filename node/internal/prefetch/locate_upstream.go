@@ -22,7 +22,7 @@ const (
 	linkedUpstreamTimeout = 10 * time.Second
 )
 
-// WhereInZone implements api.ZoneLocator. It asks the upstream only when the zone holds all that the
+// WhereInZone implements api.Sites. It asks the upstream only when the zone holds all that the
 // mesh knows of the image, so that a pipeline which waits costs few requests.
 func (l *Locator) WhereInZone(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error) {
 	location, err := l.WhereFor(ctx, repo, ref, platform)

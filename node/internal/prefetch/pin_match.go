@@ -150,16 +150,6 @@ func selectCovering(pins []pin, candidates []int, repo string, tags []string) (c
 	return covering, nil
 }
 
-// Pinned implements mesh.Pins.
-func (s *Service) Pinned(ds []digest.Digest) ([]bool, error) {
-	copies, err := s.PinnedCopies(ds)
-	var pinned []bool
-	for _, n := range copies {
-		pinned = append(pinned, n > 0)
-	}
-	return pinned, err
-}
-
 // PinnedCopies implements mesh.Pins. Of several pins on a blob, the one with the most copies counts.
 func (s *Service) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	set, err := s.currentPins()

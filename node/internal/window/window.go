@@ -5,14 +5,14 @@
 package window
 
 import (
-	"github.com/Masterminds/semver/v3"
-
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+
+	"github.com/Masterminds/semver/v3"
 
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
@@ -25,8 +25,15 @@ import (
 // PreviousVersion is the oldest version beside which this one runs.
 const PreviousVersion = "0.10.0"
 
-// IsOutdated reports whether a version such as v0.9.0-dev is older than PreviousVersion. One that cannot be read is not.
+// unnumberedVersion is what 0.3.0 reports if it was built outside a git checkout.
+const unnumberedVersion = "devel"
+
+// IsOutdated reports whether a version such as v0.9.0-dev is older than PreviousVersion. An unknown form is not.
 func IsOutdated(version string) bool {
+	if version == unnumberedVersion {
+		return true
+	}
+
 	parsed, err := semver.NewVersion(version)
 
 	// The suffix makes the limit sort before the development builds of that version.

@@ -155,6 +155,7 @@ func TestNewNodeJoinsOnlyWithinTheWindow(t *testing.T) {
 
 func TestWhichVersionsAreOutdated(t *testing.T) {
 	for version, want := range map[string]bool{
+		"devel":                                  true,
 		"v0.1.0":                                 true,
 		"v0.9.9":                                 true,
 		"v0.9.0-dev.20260102030405-0123456789ab": true,
