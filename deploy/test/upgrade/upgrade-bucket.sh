@@ -51,20 +51,20 @@ fill_bucket() {
   await_eviction "$work"/{base,cold}/layer.0
   manage rm --all base --yes
   manage gc --deleted --yes
-  [[ $release != 30795c2 ]] || send 404 "${asking[@]}" "http://${public[1]}/v2/vendor.test/base/blobs/$(hash "$work/base/layer.0")"
+  ((level != 11)) || send 404 "${asking[@]}" "http://${public[1]}/v2/vendor.test/base/blobs/$(hash "$work/base/layer.0")"
   say "only the bucket has the layers of a pushed and a mirrored image" >"$work/summary"
 }
 
-# bucket_works VERSION: the savers of both builds work with the first and the last node, and all nodes serve what they have saved.
+# bucket_works VERSION BINARY: the savers of this build and of the binary take turns, and all nodes serve what they saved.
 bucket_works() {
   push_layer 1 cold "$1"
   save_and_prune "$today" 1
-  save_and_prune "$released" 1
+  save_and_prune "$2" 1
   save_and_prune "$today" 3
   await_eviction "$work"/cold/layer.*
   pull_everywhere cold v0 "v$1"
   await 30 replicas_agree || replicas_agree
-  say "both builds save and prune, and all nodes serve evicted layers and have the same metadata" >"$work/summary"
+  say "the savers save and prune, and all nodes serve evicted layers and have the same metadata" >"$work/summary"
 }
 
 last_copy_returns() {
@@ -76,6 +76,30 @@ last_copy_returns() {
   say "every node serves the mirrored image, also after pruning" >"$work/summary"
 }
 
+upgrade_bucket_rolling() {
+  restart 1
+  restart 2
+  try mixed-bucket bucket_works 1 "$released"
+  flotilla=$released restart 1
+  try undone-bucket bucket_works 2 "$released"
+
+  restart 1
+  restart 3
+  try last-copy last_copy_returns
+  try upgraded-bucket bucket_works 3 "$released"
+  try bucket-fields kept bucket-fields
+}
+
+upgrade_bucket_stopped() {
+  local node
+  stop_all
+  start_all
+  for node in "${nodes[@]}"; do await_writes "$node"; done
+  try last-copy last_copy_returns
+  try upgraded-bucket bucket_works 1 "$today"
+}
+
+# check_bucket UPGRADE: fills a mesh of the release, and upgrades it with one of the two functions above.
 check_bucket() {
   local nodes=(4) flotilla=$released asking=() every=()
   unset "${!AWS_@}" # the user's own keys and servers
@@ -84,26 +108,17 @@ check_bucket() {
   spawn s3 "$fake_s3" -listen "127.0.0.1:$port"
   mesh_start
   push_layer 4 base 0
+
   nodes=(1 2 3)
   every=(--min-free 100%)
   mesh_start
-  accounts >"$work/accounts.out" 2>&1 || die "no accounts; $(tail -n 5 "$work/accounts.out")" # replicas_agree needs an admin
-  asking=(-u 'root:a secret of root')
+  add_accounts # replicas_agree needs an admin
   try released-bucket fill_bucket
   end node4
   unset 'public[4]'
 
   flotilla=$today
-  restart 1
-  restart 2
-  try mixed-bucket bucket_works 1
-  flotilla=$released restart 1 # node 3 has kept the feature level down
-  try undone-bucket bucket_works 2
-  restart 1
-  restart 3
-  try last-copy last_copy_returns
-  try upgraded-bucket bucket_works 3
-  try bucket-fields kept bucket-fields
+  "$1"
   mesh_stop
   end s3 || true # it does not handle the signal
 }

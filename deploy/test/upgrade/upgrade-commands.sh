@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # the variables are shared with upgrade.sh
-# The part of upgrade.sh that replays upgrade-commands.txt with the release and with this build.
+# The part of upgrade.sh that replays upgrade-commands.txt with the last release and with this build.
 
 has_retention_start() { manage retention status --json | jq -e .starts; }
 
@@ -10,24 +10,19 @@ await_retention_start() {
   await 90 has_retention_start </dev/null || true # the comparison names the field
 }
 
-# replay_commands RELEASE FILE: runs the lines that $release knows with $flotilla, expects the exit codes of RELEASE, and writes
-# the path and the type of every JSON field to FILE.
+# replay_commands FILE: runs the lines with $flotilla, and writes the path and the type of every JSON field to FILE.
 replay_commands() {
-  local codes line want got section='' count=0 wrong=0 other_digest args=()
-  local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$2.home HOME=$2.home
-  mkdir "$2.home" && cd "$2.home" || return
+  local line want got count=0 wrong=0 other_digest args=()
+  local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$1.home HOME=$1.home
+  mkdir "$1.home" && cd "$1.home" || return
   push_unlisted 1 team/app v1 >/dev/null
   push_unlisted 1 team/app v2 >/dev/null
   other_digest=$(push_unlisted 1 team/other v1 | jq -r .digest)
   say team/app:v1 >images.txt
   say 'rules: [{who: [ann], repositories: ["team/**"], allow: [pull]}]' >policy.yaml
-  while read -r codes line; do
-    case $codes in
-      '' | '#'*) continue ;;
-      '['*) if [[ $section == "[$release]" ]]; then break; else section=$codes && continue; fi ;;
-    esac
-    want=${codes%%,*} got=0 count=$((count + 1))
-    if [[ $codes =~ ,$1=([0-9]) ]]; then want=${BASH_REMATCH[1]}; fi
+  while read -r want line; do
+    [[ -n $want && $want != '#'* ]] || continue
+    got=0 count=$((count + 1))
     eval "args=(${line#await })"
     if [[ $line == 'await '* ]]; then await 20 manage "${args[@]}" </dev/null || true; fi
     if [[ $line == 'retention status --json' ]]; then await_retention_start; fi
@@ -38,7 +33,7 @@ replay_commands() {
     say "$line" >>lines
   done <"$root/deploy/test/upgrade/upgrade-commands.txt"
   jq -r --rawfile lines lines '($lines / "\n")[.[0] - 1] as $line | .[1] | paths(. != null) as $path |
-    "\($line): \($path | map(if type == "number" then "[]" else . end) | join(".")) is a \(getpath($path) | type)"' outputs >"$2"
+    "\($line): \($path | map(if type == "number" then "[]" else . end) | join(".")) is a \(getpath($path) | type)"' outputs >"$1"
   say "$count command lines have their exit codes" >"$work/summary"
   ((wrong == 0))
 }
@@ -47,11 +42,11 @@ replay_commands() {
 check_commands() {
   local nodes=(1) flotilla=$released
   mesh_start --replicas 1
-  try released-commands replay_commands "$release" "$work/outputs.released"
+  try released-commands replay_commands "$work/outputs.released"
   mesh_stop
   flotilla=$today
   mesh_start --replicas 1
-  try commands replay_commands today "$work/outputs.today"
+  try commands replay_commands "$work/outputs.today"
   mesh_stop
   try command-fields kept outputs
 }

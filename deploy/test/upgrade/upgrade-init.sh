@@ -2,8 +2,6 @@
 # The part of upgrade.sh for a mesh of three nodes and a site that run from the release's machine files, with TLS and logins.
 # It needs no root, so it unpacks those files itself. "make guides" installs them on machines with systemd.
 
-has_init() { grep -qx ' init' "$work/offers.released"; }
-
 # unpack_machine NAME FILE: writes the files of a machine file into the machine's folder, and its settings as flags.
 unpack_machine() {
   local folder=$work/init/$1 name
@@ -108,6 +106,15 @@ restart_machines() {
   done
 }
 
+# restart_machines_together BINARY NAME...: all stop before the first starts.
+restart_machines_together() {
+  local name
+  for name in "${@:2}"; do end "init-$name"; done
+  for name in "${@:2}"; do start_machine "$name" "$1"; done
+  for name in "${@:2}"; do await_machine "$name"; done
+}
+
+# check_init RESTART: upgrades the centre with restart_machines or restart_machines_together.
 check_init() {
   local name init_port network=127.$((RANDOM % 200 + 20)).$((RANDOM % 250)) flotilla=$released
   local -A machine_host=([a]=$network.1 [b]=$network.2 [c]=$network.3 [shop]=$network.4)
@@ -125,7 +132,7 @@ check_init() {
   try init-released release_to_shop v1
 
   flotilla=$today
-  restart_machines "$today" a b c
+  "$1" "$today" a b c
   try init-centre-upgraded release_to_shop v2
 
   try init-renew renew_directory

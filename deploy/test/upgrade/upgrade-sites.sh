@@ -9,7 +9,7 @@ site_start() {
   local flags=() host=127.0.0.1
   end "$1" || die "the site $1 ended with status $?; $(tail -n 5 "$work/$1.log")"
   [[ -n ${site_port[$1]:-} ]] || { free_port && site_port[$1]=$port; }
-  [[ $1 == offline ]] || flags=(--edge-of "http://${public[1]}" --edge-token-file "$work/sites.token" --edge-name "$1")
+  [[ $1 == offline* ]] || flags=(--edge-of "http://${public[1]}" --edge-token-file "$work/sites.token" --edge-name "$1")
   site_build[$1]=$2
   spawn "$1" "$2" serve --name "$1" --data "$work/sites/$1" --listen "$host:${site_port[$1]}" \
     --peer-listen "$host:0" --gossip-listen "$host:0" --advertise "$host" "${flags[@]}"
@@ -22,12 +22,13 @@ at_site() { "${site_build[$1]}" "${@:2}" --server "127.0.0.1:${site_port[$1]}" -
 # prepare_centre pins pos/** for all sites, and lets the offline site trust the centre's bundles.
 prepare_centre() {
   local grace=()
-  if has_level_8; then grace=(--grace 0); fi # else the sites keep a removed tag for a week
+  if ((level >= 8)); then grace=(--grace 0); fi # else the sites keep a removed tag for a week
   say 'a secret of root' | manage user add root --admin --password-stdin
-  manage edge token add all --names '*' --uses 2 --allow 'pos/**' "${grace[@]}" >"$work/sites.token"
+  manage edge token add all --names '*' --uses 3 --allow 'pos/**' "${grace[@]}" >"$work/sites.token"
   manage edge add offline --allow 'pos/**' "${grace[@]}"
   manage pin add --site '*' --repo 'pos/**'
-  at_site offline bundle trust "$(manage bundle key | grep -o 'ed25519:[^ ]*')" --allow 'pos/**'
+  manage bundle key | grep -o 'ed25519:[^ ]*' >"$work/bundle.key"
+  at_site offline bundle trust "$(<"$work/bundle.key")" --allow 'pos/**'
   say "the release has a token, a pin for sites and a key for bundles" >"$work/summary"
 }
 
@@ -55,14 +56,6 @@ deliver_version() {
   say "version $1 replaced the previous one by bundle, and at: ${*:2}" >"$work/summary"
 }
 has_only_version() { equal "$(at_site "$1" tags pos/till --json | jq -r '.tags[].tag' | grep '^v')" "$2"; }
-
-# pause_released_site: a site that cannot pause keeps following, and the centre says so.
-pause_released_site() {
-  manage edge pause late
-  deliver_version 4 linked late
-  equal "$(manage edge show late --json | jq -r .pause)" unsupported
-  say "a released site ignores its pause, and the centre shows that" >"$work/summary"
-}
 
 # stage_version N SITE OTHER...: the site confirms a pause, and downloads the version that the other sites switch to.
 stage_version() {
@@ -93,13 +86,11 @@ resume_site() {
 
 # block_image SITE...: the centre blocks pos/till:stable. These sites refuse it, and so does the offline site after a bundle.
 block_image() {
-  local name blocked status=0 want=1
+  local name blocked
   blocked=$(digest 1 pos/till stable)
   manage block add "pos/till@$blocked" --reason 'corrupts receipts'
   manage bundle export "$work/blocks.tar" --site offline
-  if has_level_9; then want=0; fi # since then, an import is complete without the tags of a blocked image
-  at_site offline bundle import "$work/blocks.tar" || status=$?
-  ((status == want)) || { say "the import of a blocked image exited with $status, want $want" && return 1; }
+  at_site offline bundle import "$work/blocks.tar"
   for name in offline "$@"; do
     await 60 send 403 "http://127.0.0.1:${site_port[$name]}/v2/pos/till/manifests/$blocked" || { cat "$sent" && return 1; }
     grep -F 'corrupts receipts' "$sent"
@@ -117,19 +108,24 @@ sites_serve() {
   say "without the centre, the image and its signatures are served by: $*" >"$work/summary"
 }
 
+warns_of_no_site() {
+  read_status | jq -e 'any(.warnings[]?; .code == "sites-outdated") | not'
+  say "a site of the last release is not outdated" >"$work/summary"
+}
+
 # check_sites pairs the builds in both directions. Every process that changes its build keeps its data.
 check_sites() {
-  local nodes=(1) flotilla=$released asking=() name level version=2
+  local nodes=(1) flotilla=$released asking=() name
   mesh_start
-  level=$(mesh_level)
   site_start offline "$released"
   try centre prepare_centre
   asking=(-u 'root:a secret of root')
   site_start linked "$released"
   try released-sites deliver_version 1 linked
+
+  # The sites hold their level, because they return to the release below.
   end node1
-  if has_level_8; then FLOTILLA_FEATURE_LEVEL=$level site_start linked "$today"; else site_start linked "$today"; fi # it returns below
-  FLOTILLA_FEATURE_LEVEL=$level site_start offline "$today" # so that it can return to the release
+  for name in linked offline; do FLOTILLA_FEATURE_LEVEL=$level site_start "$name" "$today"; done
   try upgraded-sites sites_serve linked offline
 
   restart 1
@@ -137,30 +133,26 @@ check_sites() {
   end node1
   try old-centre-down sites_serve linked offline
 
-  if has_level_8; then # the release pauses and stages, and both ends are upgraded before the site resumes
-    restart 1
-    site_start linked "$released"
-    try released-pause stage_version $((++version)) linked
-    site_start linked "$today"
-  fi
+  # The release pauses and stages, and both ends are upgraded before the site resumes.
+  restart 1
+  site_start linked "$released"
+  try released-pause stage_version 3 linked
+  site_start linked "$today"
   flotilla=$today
   restart 1
-  if has_level_8; then try upgraded-pause resume_site "$version" linked; fi
+  try upgraded-pause resume_site 3 linked
+
   site_start late "$released"
   site_start offline "$released"
-  try new-centre deliver_version $((++version)) linked late
-  if has_level_8; then
-    try old-site-paused stage_version $((++version)) late linked
-    try old-site-resumed resume_site "$version" late
-  else
-    try old-site-paused pause_released_site
-  fi
+  try new-centre deliver_version 4 linked late
+  try sites-supported warns_of_no_site
+  try old-site-paused stage_version 5 late linked
+  try old-site-resumed resume_site 5 late
   end node1
   try new-centre-down sites_serve linked late offline
-  if has_level_8; then
-    restart 1
-    try sites-blocked block_image linked late
-  fi
+
+  restart 1
+  try sites-blocked block_image linked late
   mesh_stop
   for name in "${!site_port[@]}"; do end "$name"; done
 }
