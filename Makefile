@@ -142,7 +142,7 @@ promises: ## use all features together, in directed and random order, and check 
 		PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
 		go test -vet=off -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
 
-upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
+upgrade: ## upgrade the last release under load and go back, and open the data of each earlier level (RELEASES, UPGRADE_PARTS)
 	@deploy/test/upgrade/upgrade.sh
 	@deploy/test/bench/encoders.sh older
 

@@ -226,14 +226,11 @@ groups:
           remedy: Find the images with "flotilla space" and delete some, or raise the quota.
           manual: docs/guides/images/quotas.md
       - alert: FlotillaSyncBehind
-        # The second term finds a sync that has never succeeded. The third is for nodes of an earlier
-        # release, which do not export flotilla_sync_behind.
+        # The second term finds a sync that has never succeeded.
         expr: |
           max by (job, sync) (flotilla_sync_behind) == 1
             or (time() - max by (job, sync) (flotilla_sync_added_timestamp_seconds) > 86400
               unless max by (job, sync) (flotilla_sync_last_success_timestamp_seconds))
-            or ((max by (job, sync) (flotilla_sync_failed_tags) > 0 or time() - max by (job, sync) (flotilla_sync_last_success_timestamp_seconds) > 86400)
-              unless max by (job, sync) (flotilla_sync_behind))
         for: 1h
         labels: {severity: warning}
         annotations:

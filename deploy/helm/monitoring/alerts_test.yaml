@@ -207,16 +207,6 @@ tests:
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
-  - name: a sync has never succeeded, on nodes of an earlier version
-    interval: 1m
-    input_series:
-      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
-      - {series: 'flotilla_sync_failed_tags{job="m", instance="a", sync="hub/app"}', values: '3x90'}
-    promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 80m
-        exp_samples:
-          - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
   - name: a weekly sync is on time, and a new one is still copying
     interval: 1m
     input_series:

@@ -13,11 +13,8 @@
 {{- define "flotilla.checkBucket" -}}
 {{- $bucket := .Values.bucket -}}
 {{- $env := .Values.env | default dict -}}
-{{- $level := $env.FLOTILLA_FEATURE_LEVEL | default .Values.featureLevel -}}
 {{- if (.Values.edge).of -}}
   {{- fail "bucket.url excludes edge.of, because a site keeps all its images on its disks" -}}
-{{- else if and (int $level) (lt (int $level) 11) -}}
-  {{- fail "bucket.url needs feature level 11: remove featureLevel to finish the upgrade" -}}
 {{- else if not (or $bucket.secretName $bucket.instanceRole .Values.serviceAccountName $env.AWS_ACCESS_KEY_ID) -}}
   {{- fail "the nodes need credentials to read bucket.url: set bucket.secretName, serviceAccountName or bucket.instanceRole" -}}
 {{- else if and .Values.join (not (kindIs "slice" $bucket.zones)) -}}

@@ -119,21 +119,18 @@ others, also that of the machines.
 {{- end -}}
 
 {{- /*
-Completes the upstreams in SECTIONS, from (list . SECTIONS). A mesh below feature level 7 would refuse the whole document for these
-fields. They do not depend on the number of nodes, because all releases of a mesh must have the same document.
+Completes the upstreams in SECTIONS, from (list . SECTIONS). The fields do not depend on the number of nodes, because
+all releases of a mesh must have the same document.
 */ -}}
 {{- define "flotilla.addUpstreamDefaults" -}}
 {{- $root := first . -}}
-{{- $level := get ($root.Values.env | default dict) "FLOTILLA_FEATURE_LEVEL" | default $root.Values.featureLevel -}}
-{{- if or (not $level) (ge (int $level) 7) -}}
-  {{- $denied := include "flotilla.upstreamsDeniedToMachines" . | fromJsonArray -}}
-  {{- range (last .).upstreams -}}
-    {{- /* With one copy, a machine that stays off takes images with it. */ -}}
-    {{- if not (hasKey . "cacheCopies") }}{{ $_ := set . "cacheCopies" 2 }}{{ end -}}
-    {{- /* expectLogin turns off the warning that machines bypass the mesh. */ -}}
-    {{- if and (include "flotilla.machinesLogin" $root) (not (hasKey . "expectLogin")) (not (has .host $denied)) -}}
-      {{- $_ := set . "expectLogin" true -}}
-    {{- end -}}
+{{- $denied := include "flotilla.upstreamsDeniedToMachines" . | fromJsonArray -}}
+{{- range (last .).upstreams -}}
+  {{- /* With one copy, a machine that stays off takes images with it. */ -}}
+  {{- if not (hasKey . "cacheCopies") }}{{ $_ := set . "cacheCopies" 2 }}{{ end -}}
+  {{- /* expectLogin turns off the warning that machines bypass the mesh. */ -}}
+  {{- if and (include "flotilla.machinesLogin" $root) (not (hasKey . "expectLogin")) (not (has .host $denied)) -}}
+    {{- $_ := set . "expectLogin" true -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}

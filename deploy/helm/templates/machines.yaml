@@ -108,7 +108,7 @@ spec:
             - --daemonset={{ $name }}
             - --kubernetes-token-file=/etc/flotilla/kubernetes/token
             - --ready-listen=127.0.0.1:{{ $port }}
-          env: # an older image ignores these, but would refuse them as flags
+          env:
             {{- if include "flotilla.reportsImages" . }}
             - { name: FLOTILLA_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             {{- end }}

@@ -97,7 +97,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe: # an older image ignores the query
+          readinessProbe:
             httpGet: { path: "/readyz?preferred", port: registry, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 3

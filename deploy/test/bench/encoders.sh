@@ -5,9 +5,9 @@
 #   encoders.sh [CASE...]
 #
 #   zlib-ng, estargz   a new numpy beside onnxruntime, with new file times, crosses as less than 3 % of its layer
-#   older              with 0.5.0 as the centre or as the sites, such a layer crosses whole, and the bundle can be imported
+#   older              with the last release as the centre or as the sites, such a layer also crosses as a delta
 #
-# OLDER names a binary of 0.5.0 to use instead of building one.
+# OLDER names a binary of the last release to use instead of building one.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -130,7 +130,7 @@ check_estargz() {
 
 check_older() {
   local older=${OLDER:-$work/older} name
-  [[ -n ${OLDER:-} ]] || build_commit d33b5de "$older"
+  [[ -n ${OLDER:-} ]] || build_commit "${releases[-1]}" "$older"
   go_build "$root" -o "$work/packer" ./deploy/test/packer
   awk 'BEGIN { for (i = 0; i < 150000; i++) print "key", int(rand() * 5000), "is", int(rand() * 1e6) }' >"$work/text"
   for name in both-new older-centre older-sites; do
@@ -139,8 +139,8 @@ check_older() {
     sed '75000s/key/new/' "$work/text" | "$work/packer" umoci >"$work/$name/layer.2"
   done
   expect_update both-new "$today" "$today" 0 5
-  expect_update older-centre "$older" "$today" 100 105
-  expect_update older-sites "$today" "$older" 100 105
+  expect_update older-centre "$older" "$today" 0 5
+  expect_update older-sites "$today" "$older" 0 5
 }
 
 (($# > 0)) || set -- zlib-ng estargz older

@@ -3,7 +3,7 @@
 #
 #   suite    the tests TestStore... of cmd/flotilla/internal/e2e, with a directory and each server; BACKUP_TESTS selects some
 #   settings MinIO with lifecycle rules, versioning and encryption
-#   old      this command with nodes of two releases, and backups of accounts between each of them and this build
+#   old      a backup of 0.5.0, this command with a node of the last release, and backups between that and this build
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
 #   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
@@ -80,28 +80,37 @@ case_settings() {
 }
 
 case_old() {
-  exchange_backups "$RELEASED_WITH_KEYS" 1
-  exchange_backups "$RELEASED" 0
+  restore_backup_with_keys
+  exchange_backups
 }
 
-# exchange_backups PROGRAM WARNINGS: a backup of that program's node must cause so many warnings about token keys.
-exchange_backups() {
-  local bucket=s3://backups/with-$2-warnings level
-  flotilla=$1 mesh_start
-  level=$(manage status --json | jq '[.members[].level] | max')
-  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
-  [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
-  ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
-  add_account
-  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
-  [[ $(grep -c 'the backup has the keys of tokens' "$work/messages") == "$2" ]] || die "want $2 warnings about token keys, got: $(<"$work/messages")"
+# restore_backup_with_keys: this build restores a backup that has the keys of tokens, and its own backups lack them.
+restore_backup_with_keys() {
+  local bucket=s3://backups/with-keys
+  flotilla=$RELEASED_WITH_KEYS mesh_start
+  flotilla=$RELEASED_WITH_KEYS add_account
+  flotilla=$RELEASED_WITH_KEYS manage backup --incremental "$bucket"
   mesh_stop
 
   restore_and_back_up "$bucket"
-  FLOTILLA_FEATURE_LEVEL=$level restore_and_back_up "$bucket" # a release refuses backups of a higher level than its own
+}
 
-  flotilla=$1 mesh_start
-  flotilla=$1 manage restore --yes "$work/new.tar"
+exchange_backups() {
+  local bucket=s3://backups/released level
+  flotilla=$RELEASED mesh_start
+  level=$(manage status --json | jq '[.members[].level] | max')
+  add_account
+  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
+  ask -sSf -u ann:a-long-password "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds ||
+    die "an old node has not counted the backup"
+  mesh_stop
+
+  # A release refuses backups of a higher level than its own.
+  FLOTILLA_FEATURE_LEVEL=$level restore_and_back_up "$bucket"
+
+  flotilla=$RELEASED mesh_start
+  flotilla=$RELEASED manage restore --yes "$work/new.tar"
   log_in
   mesh_stop
 }

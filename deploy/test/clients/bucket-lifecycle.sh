@@ -183,21 +183,11 @@ case_restore() {
   run bucket save
 }
 
-# upgrade_node NODE
-upgrade_node() {
-  end "node$1"
-  as_reader node_start "$1"
-  node_ready "$1"
-}
-
-case_old_member() {
+# A mesh from before buckets is upgraded with all nodes stopped, and gets one.
+case_old_mesh() {
   flotilla=$RELEASED start_nodes 1 2 3
   push app:v1
-  expect 1 'earlier version' run bucket save
-  upgrade_node 1
-  upgrade_node 2
-  retry 30 expect 1 'all members run' apply_bucket
-  upgrade_node 3
+  restart_nodes
   retry 60 apply_bucket
   run bucket save
   expect 1 'later version' back_up_with "$RELEASED"

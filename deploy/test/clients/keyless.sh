@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Unmodified cosign signs and attests without keys, against local authorities, in a network namespace that has only loopback.
-# COSIGN names a cosign 3 to use instead of the one in versions.env. COSIGN2 adds a cosign 2, and RELEASED a flotilla 0.6.0.
+# COSIGN names a cosign 3 to use instead of the one in versions.env. COSIGN2 adds a cosign 2.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -107,27 +107,9 @@ case_roots() {
   say "with another root, tags still pull, verify names them, and no rollback, undelete or import sets them" >"$work/summary"
 }
 
-case_older_member() {
-  fails_with 'only once all members run version 0.7.0' apply -f mesh.yaml
-  tail -n 1 said >"$work/summary"
-}
-
 start_authorities() {
   spawn authorities "$root/bin/authorities" -listen "${sigstore#*//}"
   await 30 curl -sf "$sigstore/trusted_root.json" || die "the authorities do not start"
-}
-
-# start_upgrading_mesh: nodes 1 and 2 run this version, and node 3 is at the level of 0.6.0.
-start_upgrading_mesh() {
-  local i
-  flotilla=${RELEASED:-$flotilla} FLOTILLA_FEATURE_LEVEL=9 mesh_start --replicas 1
-  for i in 1 2; do upgrade_node "$i"; done
-}
-
-upgrade_node() {
-  end "node$1"
-  node_start "$1"
-  await 60 voters "$1" || die "node $1 does not return"
 }
 
 run_cases() {
@@ -145,9 +127,7 @@ signers:
 require:
   - {repositories: ["pos/**"], tags: [stable], signedBy: ci, attested: [{by: ci, type: "$provenance"}]}
 EOF
-  start_upgrading_mesh
-  try older-member case_older_member
-  upgrade_node 3
+  mesh_start --replicas 1
   await 30 manage apply -f mesh.yaml || manage apply -f mesh.yaml
   for format in bundles tags ${COSIGN2:+cosign2}; do
     program=${COSIGN:-cosign}

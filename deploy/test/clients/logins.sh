@@ -238,13 +238,13 @@ check_tokens() {
   jq -er .access_token "$work/answer" >"$work/refreshed.secret"
   bearer refreshed "$(<"$work/refreshed.secret")"
   answers 200 3 "$manifest" -K "$work/refreshed.curl"
-  manage logout-all
+  manage token revoke-all
   for node in "${nodes[@]}"; do answers 401 "$node" "$manifest" -K "$work/refreshed.curl"; done
   answers 200 3 "/token?$scope" -K "$work/ann.curl"
   jq -er .access_token "$work/answer" >"$work/newer.secret"
   bearer newer "$(<"$work/newer.secret")"
   for node in "${nodes[@]}"; do answers 200 "$node" "$manifest" -K "$work/newer.curl"; done
-  say "got at node 1, good at 2 and 3 for that repository and action; refreshed at 2; all refused after logout-all, new ones good" >"$work/summary"
+  say "got at node 1, good at 2 and 3 for that repository and action; refreshed at 2; all refused after revoke-all, new ones good" >"$work/summary"
 }
 
 # check_certificates: a certificate is an account.

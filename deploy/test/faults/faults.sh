@@ -17,7 +17,7 @@ faults_tools
 mkdir "$work/faults"
 flags=(-dir "${FAULT_DIR:-$work/faults}" -flotilla "$flotilla" -length "${FAULT_MINUTES:-5}m")
 if [[ ${FAULT_SCENARIOS:-upgrade} == *upgrade* ]]; then
-  build_older "$root" "$work/older"
+  build_commit "${releases[-1]}" "$work/older"
   flags+=(-old "$work/older")
 fi
 [[ -z ${FAULT_SEED:-} ]] || flags+=(-seed "$FAULT_SEED")

@@ -3,7 +3,7 @@
 
 # case_rolling_upgrade first changes only chart and image, and then adopts the values of the shared release.
 case_rolling_upgrade() {
-  local mesh version released=7bb9745
+  local mesh version released=${releases[-1]}
   reset_cluster
   publish_image "$kube_dir/$released/image" "flotilla:$released"
   helm install flotilla "$kube_dir/$released/helm" --set "image.repository=upstream.test/flotilla,image.tag=$released" "${helm_flags[@]}"

@@ -7,14 +7,14 @@ centre_address=$upstream_ip:7443
 
 at_centre() { in_network "$flotilla" "$@" --server "https://$centre_address" --secret-file "$work/centre/mesh.secret"; }
 
-# start_centre starts a centre that pins two images of flotilla for the site: "old" is that of 8788809, and "new" this build's.
+# start_centre starts a centre that pins two images of flotilla for the site: "old" is the last release's, and "new" this build's.
 start_centre() {
   rm -rf "$work/centre"
   spawn centre nsenter "--net=/run/netns/$cluster-upstream" "$flotilla" serve --data "$work/centre" --listen "$centre_address" \
     --advertise "$upstream_ip" --tls-cert "$state/upstream.crt" --tls-key "$state/upstream.key"
   eventually "$timeout" answers 200 "https://$centre_address/readyz?write"
   write_app till
-  crane push "$kube_dir/8788809/image" "$centre_address/shop/flotilla:old"
+  crane push "$kube_dir/${releases[-1]}/image" "$centre_address/shop/flotilla:old"
   crane push "$image" "$centre_address/shop/flotilla:new"
   crane push "$work/images/till" "$centre_address/shop/till:latest"
   at_centre user add admin --admin --password-stdin <<<'a password of the admin'
@@ -31,7 +31,7 @@ image: {repository: "$centre/shop/flotilla", tag: $3}
 nodes: 1
 name: "$centre"
 edge: {of: "https://$centre", tokenFrom: enrolment, caFrom: enrolment}
-featureLevel: 7
+featureLevel: 12
 nodeSelector: {kubernetes.io/hostname: n$1}
 machines: {nodeSelector: {kubernetes.io/hostname: n$1}}
 END
@@ -45,12 +45,12 @@ site_runs() {
     '.items | length == 2 and all(.spec.containers[0].image == $image and .status.containerStatuses[0].ready)'
 }
 
-# need_old_site N: installs the chart and image of 8788809 on machine N, and waits until the site holds the new image.
+# need_old_site N: installs the chart and image of the last release on machine N, and waits until the site holds the new image.
 need_old_site() {
   reset_cluster
   start_centre
   remove_image "$1" "$centre/shop/flotilla:new"
-  install_site "$1" "$kube_dir/8788809/helm" old
+  install_site "$1" "$kube_dir/${releases[-1]}/helm" old
   eventually "$timeout" at_centre where shop/flotilla:new --site shop-7
   eventually "$timeout" at_centre where shop/till:latest --site shop-7
 }
@@ -80,7 +80,7 @@ case_edge_online() {
   reinstalled=$SECONDS
   install_site 1 "$chart" new
   site_runs new
-  summarize "from 8788809 in $upgraded s, and back; after an uninstall with a dead agent, a new release ran in $((SECONDS - reinstalled)) s"
+  summarize "from ${releases[-1]} in $upgraded s, and back; after an uninstall with a dead agent, a new release ran in $((SECONDS - reinstalled)) s"
 }
 
 # case_edge_offline runs with containerd 1.6.
@@ -103,5 +103,5 @@ case_edge_offline() {
   remove_image 2 "$centre/shop/flotilla:new"
   helm rollback flotilla --wait "--timeout=${timeout}s"
   eventually "$timeout" site_runs new
-  summarize "without the centre: a wrong tag stopped nothing, the upgrade from 8788809 took $upgraded s, and a rollback got its image from the site"
+  summarize "without the centre: a wrong tag stopped nothing, the upgrade from ${releases[-1]} took $upgraded s, and a rollback got its image from the site"
 }

@@ -110,8 +110,8 @@ podLabels: {team: infra}
 podAnnotations: {a: b}
 affinity: {podAntiAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {topologyKey: rack}}]}}
 END
-understood "everything" -f "$work/released.yaml" --set featureLevel=6
-holds "the feature level is held" 'FLOTILLA_FEATURE_LEVEL, value: "6"'
+understood "everything" -f "$work/released.yaml" --set featureLevel=12
+holds "the feature level is held" 'FLOTILLA_FEATURE_LEVEL, value: "12"'
 holds "pods of a mesh in two clusters know both" 'FLOTILLA_JOIN, value: "release-flotilla-peers:5002,release-flotilla-seed:5002,berlin.example:5002"'
 lacks "and never create a second mesh" FLOTILLA_EXPECT
 holds "their names have the zone" 'FLOTILLA_NAME, value: "\$\(POD_NAME\).paris"'
@@ -378,7 +378,6 @@ refused "a take-over of one repository" 'excludes restore' "${layers[@]}" --set 
 refused "a bucket without a key to read" 'the nodes need credentials' "${layers[@]}" --set bucket.secretName=
 refused "a bucket without a key to write" 'the saver needs credentials' "${layers[@]}" --set bucket.saver.secretName=
 refused "a bucket at a site" 'excludes edge.of' "${layers[@]}" --set edge.of=https://registry.example
-refused "a bucket at a held level" 'needs feature level 11' "${layers[@]}" --set featureLevel=10
 refused "a bucket in two clusters without zones" 'zones is required' "${layers[@]}" --set 'join={a.example:5002}'
 refused "a bucket that replaces two zones" outlastsZones "${layers[@]}" --set 'bucket.zones={a,b}'
 refused "an endpoint without a scheme" 'bucket[./]endpoint' "${layers[@]}" --set bucket.endpoint=s3.example
@@ -441,8 +440,7 @@ holds "GKE admits the critical pods" '^kind: ResourceQuota$'
 # The document replaces only the sections that the values set.
 understood "a mirror alone" --set 'upstreams[0].host=docker.io'
 lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|sitePins|retention|settings):|expectLogin|--username'
-understood "a held feature level" -f "$work/manual.yaml" --set featureLevel=6
-lacks "gets no field of a higher one" 'expectLogin|cacheCopies'
+refused "a feature level below the support window" featureLevel --set featureLevel=11
 understood "a section that is emptied" --set-json 'pins=[]'
 holds "is in the document" '^    pins: \[\]$'
 understood "a rule of one's own for the machines" -f "$work/manual.yaml" \

@@ -99,8 +99,7 @@ if ! reason=$(check_host); then say "kube: SKIPPED: $reason" && exit 0; fi
 
 install_tools
 build_image
-[[ " ${cases[*]} " != *" rolling_upgrade "* ]] || build_released_image 7bb9745
-[[ " ${cases[*]} " != *" edge_"* ]] || build_released_image 8788809
+[[ ! " ${cases[*]}" =~ \ (rolling_upgrade|edge_) ]] || build_released_image "${releases[-1]}"
 [[ " ${cases[*]} " != *" running_images "* ]] || build_hasty_image
 [[ " ${cases[*]} " != *" backup_s3 "* && " ${cases[*]} " != *" bucket "* ]] || install_conda_tool rclone
 [[ " ${cases[*]} " != *" scan "* ]] || install_conda_tool trivy

@@ -14,7 +14,7 @@
 #   both      every host pulls two images of half the size
 #   upstream  the image is at an upstream, whose link is like a host's
 #   slow      one host has a quarter of the bandwidth, and its own time does not count
-#   mixed     every second host runs the base; the goal is what version 0.5.0 reaches alone
+#   mixed     every second host runs the base, which must be within the support window
 crowd_runs='
 crowd8         8  4 1.10
 crowd24       24  4 1.15

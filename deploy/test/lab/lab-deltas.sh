@@ -10,7 +10,7 @@
 #   upgradefast  links of more and more Mbit/s, UPGRADE_LINKS: is a difference taken where it is quicker?
 #   upgraderaw   a client pulls a model with a new header at 50 Mbit/s
 #   shapes       the same upgrade in squashed, split, moved and other images, see lab-shapes.sh
-#   mixed        one zone runs this build and the other one a release, which is built from the git history
+#   mixed        one zone runs this build and the other one the last release, which is built from the git history
 #
 # UPGRADE_PAIRS and UPGRADE_BUILDERS choose some for upgrade2, and the first pair is that of upgradefast.
 
@@ -302,13 +302,10 @@ mixed_upgrade() {
 
 has_crossed() { (($(zone_bytes "$1") > $2)); }
 
-mixed() {
-  mix_with_release 7bb9745 # knows only the first format of deltas
-  mix_with_release "${releases[-1]}"
-}
+mixed() { mix_with_release "${releases[-1]}"; }
 
 # mix_with_release COMMIT: a mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either
-# direction, for a pull and for the copy of a push. A bare file, for which the first format has no deltas, still arrives.
+# direction, for a pull and for the copy of a push. A bare file arrives too.
 mix_with_release() {
   local today=$flotilla released=$work/flotilla-$1 flotilla fault upgraded host layer bare came
   local -A direction=([h0]="this build to $1" [h1]="$1 to this build") cause=([-]=pull [copies]=push)

@@ -155,19 +155,6 @@ build_commit() {
   cp "$program" "$2"
 }
 
-# build_older TREE FILE: flotilla as a version was of the feature level before settings, which are the latest operations
-# that can be asked for from outside. A mesh with such a member proposes none.
-build_older() {
-  local source=$1/metadata/state/levels.go level gcflags
-  level=$(sed -n 's/^const LevelSettings = //p' "$source")
-  sed "s/^const FeatureLevel = .*/const FeatureLevel = $((level - 1))/" "$source" >"$2.go"
-  printf '{"Replace":{"%s":"%s"}}' "$source" "$2.go" >"$2.json"
-  # No other build shares the packages above the edited one, and they compile faster without inlining.
-  mapfile -t gcflags < <(go list -C "$1" -f '{{.ImportPath}} {{join .Deps " "}} ' ./... |
-    awk '/\/metadata\/state / { print "-gcflags=" $1 "=-l -dwarf=false" }')
-  go_build "$1" "${gcflags[@]}" -ldflags=-w -overlay "$2.json" -o "$2" ./cmd/flotilla
-}
-
 # edit_for_overlay FILE SED-SCRIPT: writes an edited copy of a source file, and prints its entry for go's -overlay.
 edit_for_overlay() {
   local copy=$work/overlay.${1//\//.}

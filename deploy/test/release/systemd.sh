@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Checks the package over the life of a machine with a real systemd: the first hour, reboots, upgrades and the way back, disks, the
 # units of the saver and the scanner, and the removal. lib-pages.sh says what is real. SYSTEMD_CASES names the cases to run, and
-# UPGRADE_FROM the versions to upgrade from, whose packages are built once. rpm is Debian's, so dnf and SELinux are not covered.
+# UPGRADE_FROM the versions whose settings files must stay. A fleet is upgraded from the last release. The old packages are built
+# once. rpm is Debian's, so dnf and SELinux are not covered.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/lib.sh"
@@ -12,7 +13,8 @@ source "$root/deploy/test/release/lib-pages.sh"
 
 upgrading=docs/guides/operate/upgrading.md
 settings_files=(/etc/flotilla/{flotilla,scan,bucket-save}.env)
-read -ra old_versions <<<"${UPGRADE_FROM:-0.8.0 0.9.0}"
+last_version=$(awk -v commit="${releases[-1]}" '$4 == commit { print $2 }' "$root/$upgrading")
+read -ra old_versions <<<"${UPGRADE_FROM:-0.8.0 0.9.0 $last_version}"
 declare -A old_packages=() # the folder of each old version
 
 # look_up_version VERSION COLUMN: prints the commit (2) or the feature level (3) from the table of upgrading.md.
@@ -127,7 +129,7 @@ run_at_site() {
   run_block shop-1 "$lab/at-site"
 }
 
-# set_up_fleet VERSION: starts a centre and a shop as the manual of that version does. "flotilla init" came with level 12.
+# set_up_fleet VERSION: starts a centre and a shop with that version.
 set_up_fleet() {
   local name
   for name in workstation "${registry[@]}" shop-1; do
@@ -136,18 +138,11 @@ set_up_fleet() {
     type_on "$name" 'apt install -y ./flotilla-old.deb && apt-mark hold flotilla'
   done
 
-  if (($(look_up_version "$1" 3) < 12)); then
-    authority ca
-    certificate ca tls serverAuth DNS:registry.example,DNS:hq-1.example,DNS:hq-2.example,DNS:hq-3.example
-    cp "$work"/{ca.crt,tls.crt,tls.key} "$lab/workstation/home/"
-    run_page docs/guides/operate/by-hand.md
-  else
-    type_on workstation 'flotilla init registry.example hq-{1,2,3}.example'
-    for name in "${registry[@]}"; do on "$name" flotilla install --start "$lab/workstation/home/$name.flotilla"; done
-    soon type_on workstation 'flotilla login https://registry.example --ca ca.crt --username admin --password-stdin <admin.password'
-    type_on workstation "flotilla edge add shop-1 --allow 'pos/**' --file shop-1.flotilla"
-    on shop-1 flotilla install --start "$lab/workstation/home/shop-1.flotilla"
-  fi
+  type_on workstation 'flotilla init registry.example hq-{1,2,3}.example'
+  for name in "${registry[@]}"; do on "$name" flotilla install --start "$lab/workstation/home/$name.flotilla"; done
+  soon type_on workstation 'flotilla login https://registry.example --ca ca.crt --username admin --password-stdin <admin.password'
+  type_on workstation "flotilla edge add shop-1 --allow 'pos/**' --file shop-1.flotilla"
+  on shop-1 flotilla install --start "$lab/workstation/home/shop-1.flotilla"
   type_on workstation "flotilla pin add --site shop-1 --repo 'pos/**' --tag stable"
 }
 
@@ -162,9 +157,7 @@ upgrade_fleet() {
   check_fleet "v$1" alpine
 
   # The page's example is for the last release.
-  equal "$(grep -o 'FLOTILLA_FEATURE_LEVEL=[0-9][0-9]*' "$root/$upgrading" | sort -u)" \
-    "FLOTILLA_FEATURE_LEVEL=$(awk -v commit="${releases[-1]}" '$4 == commit { print $6 }' "$root/$upgrading")"
-  sed -i "/^echo FLOTILLA_FEATURE_LEVEL=/s/=[0-9]*/=$level/" "$(locate_blocks "$upgrading")"/*
+  equal "$(grep -o 'FLOTILLA_FEATURE_LEVEL=[0-9][0-9]*' "$root/$upgrading" | sort -u)" "FLOTILLA_FEATURE_LEVEL=$level"
 
   soon on hq-1 flotilla status
   run_step '^echo FLOTILLA_FEATURE_LEVEL='
@@ -446,9 +439,10 @@ case_units() {
 read -ra cases <<<"${SYSTEMD_CASES:-first-hour upgrades settings-deb settings-rpm interrupted-upgrade purge missing-disk new-disk cannot-work units}"
 for name in "${cases[@]}"; do [[ $name == upgrades ]] || declare -F "case_$name" >/dev/null || die "there is no case $name"; done
 ((EUID == 0)) || { say "systemd: SKIPPED: needs root" && exit 0; }
+[[ -n $last_version ]] || die "$upgrading lists no release with the commit ${releases[-1]}"
 prepare_pages
 [[ " ${cases[*]} " != *' units '* ]] || install_minio
-for version in "${old_versions[@]}"; do
+for version in "${old_versions[@]}" "$last_version"; do
   commit=$(look_up_version "$version" 2)
   [[ -n $commit ]] || die "$upgrading lists no release $version"
   old_packages[$version]=$(package_commit "$commit" "$version")
@@ -456,7 +450,7 @@ done
 
 for name in "${cases[@]}"; do
   if [[ $name == upgrades ]]; then
-    for version in "${old_versions[@]}"; do try "upgrade-$version" run_case "upgrade-$version" upgrade_fleet "$version"; done
+    try "upgrade-$last_version" run_case "upgrade-$last_version" upgrade_fleet "$last_version"
   else
     try "$name" run_case "$name" "case_$name"
   fi
