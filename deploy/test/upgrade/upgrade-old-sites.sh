@@ -9,7 +9,7 @@ import_released_bundle() {
   sites_serve offline-new
 }
 
-list_outdated_sites() { read_status | jq -e '.warnings[] | select(.code == "sites-outdated")'; }
+list_outdated_sites() { read_status | jq -e '.warnings[]? | select(.code == "sites-outdated")'; }
 
 names_only_late() {
   list_outdated_sites >"$work/outdated" || { read_status | jq .warnings && return 1; }
