@@ -178,6 +178,8 @@ tests:
       - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}
       - {series: 'flotilla_sync_last_success_timestamp_seconds{job="m", instance="a", sync="docker.io/library/alpine"}', values: '-90000x90'}
       - {series: 'flotilla_sync_last_success_timestamp_seconds{job="m", instance="b", sync="docker.io/library/alpine"}', values: '-90000x90'}
+      - {series: 'flotilla_sync_behind{job="m", instance="a", sync="docker.io/library/alpine"}', values: '1x90'}
+      - {series: 'flotilla_sync_behind{job="m", instance="b", sync="docker.io/library/alpine"}', values: '1x90'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 80m

@@ -184,7 +184,7 @@ case_restore() {
 }
 
 # A mesh from before buckets is upgraded with all nodes stopped, and gets one.
-case_old_mesh() {
+case_old_directories() {
   flotilla=$RELEASED start_nodes 1 2 3
   push app:v1
   restart_nodes

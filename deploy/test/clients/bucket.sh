@@ -37,7 +37,7 @@ install_programs() {
   need openssl
   [[ -n ${FLOTILLA:-} ]] || build_all
   go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}
-  if is_selected old_mesh || is_selected old_backup; then
+  if is_selected old_directories || is_selected old_backup; then
     export RELEASED=${RELEASED:-$work/released}
     [[ -x $RELEASED ]] || build_commit a3c29e2 "$RELEASED" # the last release without buckets
   fi
