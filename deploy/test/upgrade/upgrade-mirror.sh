@@ -41,9 +41,12 @@ mirrors() {
   local succeeded
   pull_mirrored "node$1"
   pull_mirrored cached
-  succeeded=$(manage sync status --json | jq -er '.syncs[0].succeeded')
+
+  # The sync is behind, and the command exits with 1, if the mesh has counted its blobs while their holder was stopped.
+  succeeded=$({ manage sync status --json || (($? == 1)); } | jq -er '.syncs[0].succeeded')
   manage sync run "$(mirrored_name synced)"
   await 60 is_synced "$succeeded" || { manage sync status && return 1; }
+  equal "downloaded again: $(manage sync status --json | jq '.syncs[0].bytes')" 'downloaded again: 0'
   pull_mirrored synced
   say "every node serves a new, a cached and a synced image of the upstream" >"$work/summary"
 }
