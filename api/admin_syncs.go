@@ -1,46 +1,11 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Syncer manages the syncs, which are a mesh-wide setting.
-type Syncer interface {
-	// Syncs returns all syncs, sorted by repository pattern.
-	Syncs(ctx context.Context) ([]admin.Sync, error)
-	// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
-	AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error)
-	// RemoveSync removes a sync but keeps the images that it copied. It returns ErrNotFound if the
-	// sync does not exist.
-	RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error)
-	// RunSync starts a run now, unless one is in progress.
-	RunSync(ctx context.Context, repo string) error
-	// SyncStatus reports the progress of each sync.
-	SyncStatus(ctx context.Context) (admin.SyncsStatus, error)
-}
-
-// noSyncs is the Syncer of a registry without upstreams.
-type noSyncs struct{}
-
-func (noSyncs) Syncs(context.Context) ([]admin.Sync, error) { return nil, nil }
-
-func (noSyncs) AddSync(context.Context, string, admin.Sync) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noSyncs) RemoveSync(context.Context, string, string) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrNotFound
-}
-
-func (noSyncs) RunSync(context.Context, string) error { return oci.ErrNotFound }
-
-func (noSyncs) SyncStatus(context.Context) (admin.SyncsStatus, error) {
-	return admin.SyncsStatus{}, nil
-}
 
 // listSyncs handles GET /flotilla/v1/syncs.
 func (s *server) listSyncs(w http.ResponseWriter, r *http.Request) error {

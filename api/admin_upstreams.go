@@ -1,29 +1,12 @@
 package api
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// UpstreamKeeper manages the upstreams, which are a mesh-wide setting.
-type UpstreamKeeper interface {
-	// Upstreams returns the status of all upstreams, sorted by host and without passwords.
-	Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error)
-	// UpstreamSettings returns the configuration of the upstreams that have not been removed,
-	// without passwords. It reads only local state.
-	UpstreamSettings() ([]admin.Upstream, error)
-	// CheckUpstream validates u and returns it in normalised form, or returns ErrUnsupported.
-	CheckUpstream(u admin.Upstream) (admin.Upstream, error)
-	// AddUpstream adds an upstream, or replaces the one with the same host.
-	AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error)
-	// RemoveUpstream stops mirroring an upstream. Stored images remain available. It returns
-	// ErrNotFound if the upstream does not exist.
-	RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
-}
 
 // levelUpstreams is the feature level that introduced mirroring. Older nodes treat an upstream's
 // repositories as the mesh's own: they accept pushes there, and cannot serve mirrored blobs.
@@ -40,25 +23,6 @@ func CheckLevelForUpstreams(level uint32) error {
 		return oci.ErrUnsupported.Because("upstreams can be added only once all members run %s", oci.DescribeLevel(levelUpstreams))
 	}
 	return nil
-}
-
-// noUpstreams is the UpstreamKeeper of a registry that does not support mirroring.
-type noUpstreams struct{}
-
-func (noUpstreams) Upstreams(context.Context) ([]admin.UpstreamStatus, error) { return nil, nil }
-
-func (noUpstreams) UpstreamSettings() ([]admin.Upstream, error) { return nil, nil }
-
-func (noUpstreams) CheckUpstream(admin.Upstream) (admin.Upstream, error) {
-	return admin.Upstream{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noUpstreams) AddUpstream(context.Context, string, admin.Upstream) (admin.UpstreamChange, error) {
-	return admin.UpstreamChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
-}
-
-func (noUpstreams) RemoveUpstream(context.Context, string, string) (admin.UpstreamChange, error) {
-	return admin.UpstreamChange{}, oci.ErrNotFound
 }
 
 // listUpstreams handles GET /flotilla/v1/upstreams.

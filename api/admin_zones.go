@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"net/http"
 	"unicode/utf8"
 
@@ -9,22 +8,11 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// ZoneTuner changes the mesh-wide settings about zones.
-type ZoneTuner interface {
-	// SetSurviveZone sets whether a confirmed push must survive the loss of a zone.
-	SetSurviveZone(ctx context.Context, actor string, on bool) error
-	// SetMainZone sets the zone that should hold the leader. "" leaves the choice to the mesh.
-	SetMainZone(ctx context.Context, actor, zone string) error
-}
-
 // maxZoneLen is the longest name of a zone, in bytes.
 const maxZoneLen = 63
 
 // setSurvivalGoal handles PUT /flotilla/v1/settings/survive?value=zone.
 func (s *server) setSurvivalGoal(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.ZoneTuner == nil {
-		return oci.ErrUnsupported
-	}
 	goal := r.URL.Query().Get("value")
 	if goal != admin.SurviveNode && goal != admin.SurviveZone {
 		return oci.ErrUnsupported.Because("value must be node or zone")
@@ -35,9 +23,6 @@ func (s *server) setSurvivalGoal(w http.ResponseWriter, r *http.Request) error {
 // setMainZone handles PUT /flotilla/v1/settings/main-zone?value=b, and DELETE, which clears the
 // setting.
 func (s *server) setMainZone(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.ZoneTuner == nil {
-		return oci.ErrUnsupported
-	}
 	zone := ""
 	if r.Method == http.MethodPut {
 		zone = r.URL.Query().Get("value")

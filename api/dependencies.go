@@ -3,104 +3,94 @@ package api
 import (
 	"context"
 	"io"
-	"log/slog"
-	"reflect"
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// dependencies are those of Config, with all the methods that handlers use. An exported interface cannot gain
-// methods, so each has a full one here, which the components of a node implement. Any other implementation gets
-// an adapter from compat_adapters.go. So does an absent one: Config tells whether a dependency is there.
-type dependencies struct {
-	blobs   fullBlobs
-	uploads fullUploads
-	mirror  fullMirror
-	fleet   fullFleet
-	sites   fullSites
-	archive fullArchive
-	broken  fullBrokenImages
-	deleter fullDeleter
-	quotas  fullQuotas
-	stock   stockChecker // nil if readiness says nothing about a site's images
-
-	rollbacks rollbackExpander
-	site      siteInspector  // nil if only EdgeSite tells of a site
-	space     spaceExplainer // nil if nothing says why space is not freed
-	versions  versionReader  // nil if pages name images only by their digests
-	overview  overviewReader // nil if the home page has only the counts of sites
-
-	canMoveUploads      bool // a session can move to a node that has room
-	canClassifyPatterns bool // the result of ClassifyPattern is exact
-}
-
-func resolveDependencies(cfg Config) dependencies {
-	d := dependencies{
-		blobs:   resolve[fullBlobs](cfg.Log, cfg.Blobs, adaptBlobs(cfg.Blobs)),
-		uploads: resolve[fullUploads](cfg.Log, cfg.Uploads, basicUploads{cfg.Uploads}),
-		mirror:  resolve[fullMirror](cfg.Log, cfg.Mirror, basicMirror{cfg.Mirror}),
-		fleet:   resolve[fullFleet](cfg.Log, cfg.Fleet, basicFleet{cfg.Fleet}),
-		sites:   resolve[fullSites](cfg.Log, cfg.Sites, basicSites{cfg.Sites}),
-		archive: resolve[fullArchive](cfg.Log, cfg.Admin.Archive, basicArchive{cfg.Admin.Archive}),
-		broken:  resolve[fullBrokenImages](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
-		deleter: resolve[fullDeleter](cfg.Log, cfg.Admin.Deleter, basicDeleter{cfg.Admin.Deleter}),
-		quotas:  resolve[fullQuotas](cfg.Log, cfg.Admin.Quotas, basicQuotas{cfg.Admin.Quotas}),
-		stock:   resolve[stockChecker](cfg.Log, cfg.Admin.Site, nil),
-
-		rollbacks: resolve[rollbackExpander](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
-		site:      resolve[siteInspector](cfg.Log, cfg.Admin.Site, nil),
-		space:     resolve[spaceExplainer](cfg.Log, cfg.Admin.Explainer, nil),
-		versions:  resolve[versionReader](cfg.Log, cfg.Admin.Releases, nil),
-		overview:  resolve[overviewReader](cfg.Log, cfg.Admin.Releases, nil),
-	}
-	_, d.canMoveUploads = cfg.Uploads.(fullUploads)
-	_, d.canClassifyPatterns = cfg.Mirror.(fullMirror)
-	return d
-}
-
-// resolve returns given if it implements Full, and otherwise the fallback. It logs which, because a changed
-// signature would silently turn features off. A test in package node reads these lines.
-func resolve[Full, Given any](log *slog.Logger, given Given, fallback Full) Full {
-	full, isFull := any(given).(Full)
-	log.Debug("resolved a dependency of the public port", "interface", reflect.TypeFor[Given]().Name(), "full", isFull)
-	if !isFull {
-		return fallback
-	}
-	return full
-}
-
-type fullBlobs interface {
-	Blobs
-	copyChecker
+// Blobs stores blob content, on one disk or across a mesh. No method reads from r after it has
+// returned.
+type Blobs interface {
+	// Open returns the blob's content and size. It returns ErrBlobUnknown only if the blob is proven
+	// not to exist, and ErrUnavailable if that cannot be determined. A blob on the local disk
+	// implements syscall.Conn, so that it can be sent with sendfile.
+	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	// Put stores r durably as the blob d. A negative size means unknown. Content that does not match
+	// is discarded, with ErrDigestInvalid or ErrSizeInvalid.
+	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
+	// Renew has the effect of repeating Put, without sending the content again. It returns
+	// ErrOverdue if the blob has been deleted in the meantime.
+	Renew(ctx context.Context, d digest.Digest) error
 	// OpenSized calls open, and replaces a stored copy whose size is not want. A truncated file would
 	// otherwise produce a response that looks complete.
 	OpenSized(ctx context.Context, d digest.Digest, want int64, open openBlobFunc) (io.ReadSeekCloser, int64, error)
 	// OpenUncached reads a blob without storing a copy.
 	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-}
 
-// copyChecker confirms the content that a push relies on without uploading it.
-type copyChecker interface {
 	// HasLiveCopy reports whether a node that can be reached holds the linked blob d.
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
 	// ConfirmInTwoZones waits until the listed blobs are in two zones, if the mesh requires that.
 	ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Digest, error)) error
 }
 
-type fullUploads interface {
-	Uploads
+// openBlobFunc opens a blob and returns its content and size.
+type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
+
+// Uploads manages blob upload sessions. A session has an opaque ID, and is bound to the repository
+// in which it started. No method reads from r after it has returned.
+type Uploads interface {
+	Start(ctx context.Context, repo string, alg digest.Algorithm) (id string, err error)
+	// Append writes r at offset off, or at the end if off is negative, and returns the new size. Any
+	// other offset than the current size gives ErrUploadOutOfOrder before r is read. If r fails, the
+	// bytes received so far are kept, and an implementation may accept the same chunk again.
+	Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (size int64, err error)
+	Size(ctx context.Context, u oci.Upload) (int64, error)
+	// Finish appends r and stores the upload as the blob d. It is idempotent.
+	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (size int64, err error)
+	Cancel(ctx context.Context, u oci.Upload) error
 	// AdoptUpload moves an empty upload to this node, under a new ID.
 	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
 }
 
-type fullMirror interface {
-	Mirror
+// Health reports whether this node can serve requests. Its errors are of package oci. Every client
+// can see their messages, but not their wrapped causes.
+type Health interface {
+	Ready() error                       // returns nil if reads can be served
+	Writable(ctx context.Context) error // returns nil if there is a quorum and disk space for writes
+}
+
+// Mirror serves the repositories of upstream registries under the local names HOST/NAME.
+type Mirror interface {
+	// Resolve maps name in the registry host to a local repository name. An empty host means that
+	// the client named no registry. ok is false if no upstream serves the name. Resolving the
+	// returned name gives the same repository again.
+	Resolve(host, name string) (repo string, ok bool)
+	// Pushes returns nil if clients may push to the mirrored repository.
+	Pushes(repo string) error
+	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
+	// manifest. If the upstream could not confirm a cached result, warning gives its age.
+	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
+	// Tags returns all tags of a mirrored repository in byte order, and Referrers all manifests
+	// whose subject is the given digest. If the upstream could not be asked, both return only local
+	// results and set warning.
+	Tags(ctx context.Context, repo string) (tags []string, warning string, err error)
+	Referrers(ctx context.Context, repo string, of digest.Digest) (list []v1.Descriptor, warning string, err error)
+	// Blob returns the size of a blob in a mirrored repository.
+	Blob(ctx context.Context, repo string, d digest.Digest) (size int64, err error)
+	// HasHere reports whether a locally stored manifest of the mirrored repository refers to the
+	// blob. It never contacts the upstream.
+	HasHere(ctx context.Context, repo string, d digest.Digest) bool
+	// Missing returns the blobs of a mirrored image that are not linked in its repository.
+	Missing(ctx context.Context, repo string, d digest.Digest) []oci.Descriptor
+	// Open opens a blob that Blob has found. The blob can be read while it is still being
+	// downloaded.
+	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
+
 	// Attachment resolves a signature's tag, and presumes it absent while the upstream fails. It then returns
 	// a warning with the error.
 	Attachment(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
@@ -124,70 +114,73 @@ type fullMirror interface {
 	HasCentre() (has, isOffline bool)
 }
 
-type fullFleet interface {
-	Fleet
-	// AwaitListOrDirectives is AwaitList, but also ends if the hash of the directives differs from the site's.
+// Sites prefetches images to zones and reports their progress, for deployment pipelines.
+type Sites interface {
+	// WhereFor returns the nodes that hold an image. It fails with the same errors as a pull. It skips
+	// the children of an index that are for other platforms. A nil platform selects all.
+	WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (admin.Whereabouts, error)
+	// FetchAt tells the members of a zone to fetch the missing parts of an image. It returns once
+	// they have started, and is idempotent.
+	FetchAt(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) error
+	// AddProgress sets Received and Why for the zones that lack blobs. If only is not empty, it
+	// handles just that zone.
+	AddProgress(ctx context.Context, found *admin.Whereabouts, only string)
+	// WhereInZone is like WhereFor, for a client that wants to know whether a zone holds the whole
+	// image. It sets Unconfirmed.
+	WhereInZone(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (admin.Whereabouts, error)
+}
+
+// ImageID identifies an image within a repository.
+type ImageID = oci.ImageID
+
+// Fleet manages the sites that follow this mesh. Its methods validate their arguments.
+type Fleet interface {
+	SiteServer
+
+	AddSite(ctx context.Context, actor string, site admin.NewSite) (admin.EnrolmentToken, error)
+	EditSites(ctx context.Context, actor string, sites admin.SiteSelector, edit admin.SiteEdit) (admin.SitesChanged, error)
+	// ResumeSites releases the sites' current lists from a hold or a pause.
+	ResumeSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
+	RemoveSite(ctx context.Context, actor, name string) (admin.SitesChanged, error)
+	// CountSites asks no other node.
+	CountSites() int
+	ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error)
+	DescribeSite(ctx context.Context, name string) (admin.SiteDetails, error)
+	// LocateImage counts the selected sites that serve an image.
+	LocateImage(ctx context.Context, repo string, ref oci.Reference, sites admin.SiteSelector) (admin.ImageAtSites, error)
+
+	AddToken(ctx context.Context, actor string, token admin.NewSiteToken) (admin.EnrolmentToken, error)
+	ListTokens(ctx context.Context) (admin.SiteTokenList, error)
+	RemoveToken(ctx context.Context, actor, name string) (admin.SitesChanged, error)
+
+	AddPin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+	ListPins(ctx context.Context) (admin.SitePinList, error)
+	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+
+	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
+	PreviewLosses(
+		ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult,
+	) (admin.SiteLosses, error)
+	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)
+	EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error)
+	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error)
+}
+
+// SiteServer answers the sites that follow this mesh. A site argument is an authenticated name.
+type SiteServer interface {
+	// Enrol registers a site's secret, if its token allows that.
+	Enrol(ctx context.Context, request sitelist.EnrolRequest) (sitelist.EnrolResponse, error)
+	// AwaitListOrDirectives returns the site's list, or its difference from the list have, as JSON in gzip. It
+	// returns nil if, after wait, the hashes of the list and of the directives are still those of the site.
 	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
+	// RecordReport takes a valid report.
+	RecordReport(site string, report sitelist.Report) error
+	// WatchSite returns a channel that is closed when the site is changed or removed.
+	WatchSite(site string) <-chan struct{}
 	// WantsUse reports whether a site should send the images of a Use that RecordReport has taken.
 	WantsUse(use sitelist.Use) bool
 	// WantsCost reports whether a site should send the Cost that its last report names.
 	WantsCost(site string) bool
 	// WantsRuns reports whether a site should send the Runs that its last report names.
 	WantsRuns(site string) bool
-	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
-	PreviewLosses(ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error)
-	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)
-	EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error)
-	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error)
-}
-
-type fullSites interface {
-	Sites
-	ZoneLocator
-}
-
-type fullArchive interface {
-	Archive
-	// BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
-	// allowsStale needs no leader. known has a line "DIGEST SIZE" for each blob to omit, in the order
-	// of the digests.
-	BackupBestEffort(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
-	// BackupUnconfirmed is like BackupBestEffort, but leaves the time of the last backup to RecordBackup.
-	BackupUnconfirmed(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
-	// RecordBackup notes that a current and complete backup was made just now.
-	RecordBackup(blobs bool)
-	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
-	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
-}
-
-type fullBrokenImages interface {
-	BrokenImages
-	// OnDeleted keeps track of the images that a client's DELETE breaks.
-	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
-}
-
-type rollbackExpander interface {
-	// ExpandRollback returns the moves that RollBack would make for r: those of all tags that return together.
-	// The undeletions bring back the expired images among their targets.
-	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error)
-}
-
-type fullDeleter interface {
-	Deleter
-	// DeleteAsAdmin is Delete with an administrator's rights over what a site list needs.
-	DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
-	// CheckUnlisted returns ErrDenied if a site list keeps the sender from deleting a tag, manifest or blob.
-	CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error
-}
-
-type fullQuotas interface {
-	Quotas
-	// Reserve keeps other requests from taking the room for the manifests while commit runs. If they may have
-	// taken it already, it calls check first.
-	Reserve(ctx context.Context, repo string, manifests []oci.Manifest, check, commit func() error) error
-}
-
-type stockChecker interface {
-	// CheckStocked returns nil if this mesh is a site that holds its images.
-	CheckStocked() (isSite bool, err error)
 }

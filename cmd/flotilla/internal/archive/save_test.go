@@ -4,6 +4,8 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,7 +24,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // savingMesh is a SavingMesh whose blobs are words. It checks at each step that no object is marked too early.
@@ -38,6 +39,7 @@ type savingMesh struct {
 
 	snapshot string
 	marks    map[digest.Digest]int64
+	faults   map[digest.Digest]string // that a saver has reported; a disk has each of these blobs
 	suspects []digest.Digest
 	batches  int // steps that have set marks
 	warnings int
@@ -46,6 +48,7 @@ type savingMesh struct {
 
 func newSavingMesh(t *testing.T) *savingMesh {
 	m := &savingMesh{t: t, path: t.TempDir(), marks: map[digest.Digest]int64{}, begun: admin.BucketSave{ID: "save", BeganAt: time.Now()}}
+	m.faults = map[digest.Digest]string{}
 	m.store = NewDiskStore(m.path)
 	m.options = SaveOptions{
 		Mesh: m, Status: admin.BucketStatus{Mesh: "mesh", Bucket: admin.Bucket{URL: "url"}}, Interval: time.Minute, AdoptSnapshots: true,
@@ -85,12 +88,18 @@ func (m *savingMesh) BucketStatus(context.Context) (admin.BucketStatus, error) {
 
 func (m *savingMesh) BucketBlobs(context.Context) (blobs []admin.BucketBlob, _ error) {
 	for d, size := range m.marks {
-		blobs = append(blobs, admin.BucketBlob{Digest: d, Size: size})
+		fault := m.faults[d]
+		blobs = append(blobs, admin.BucketBlob{Digest: d, Size: size, Fault: fault, IsReplaceable: fault != ""})
 	}
 	return blobs, nil
 }
 
 func (m *savingMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSaveStep) error {
+	if len(step.Unreadable) > 0 { // such a step needs no ID
+		maps.Copy(m.faults, step.Unreadable)
+		return m.stepErr
+	}
+
 	if step.ID != m.begun.ID || len(step.Suspects)+len(step.Verified) > admin.MaxBucketBlobs {
 		m.t.Errorf("the step of %q has %d suspects and %d marks", step.ID, len(step.Suspects), len(step.Verified))
 	}
@@ -107,6 +116,7 @@ func (m *savingMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSa
 			m.t.Errorf("%q is marked, but is damaged or has no snapshot", content)
 		}
 		m.marks[d] = int64(len(content))
+		delete(m.faults, d)
 	}
 	if step.End != nil {
 		m.end = *step.End
@@ -339,16 +349,16 @@ func TestSaveNeedsItsOwnMarker(t *testing.T) {
 	m.want("a", 1)
 }
 
-func TestTakeOverSendsOnlyLastCopiesAndNamesMissingBlobs(t *testing.T) {
+func TestTakeOverSendsNoBlobAndNamesMissingOnes(t *testing.T) {
 	t.Parallel()
 	d := newTestDirectory(t)
 	must(d.Add(t.Context(), fetching(withLastCopies(archiveOf("a gone mirrored", "a deleted", admin.BackupReport{}), "mirrored", "gone")), d.now))
 	must(0, os.Remove(blobPath(d.path, digest.FromString("gone"))))
 	var out bytes.Buffer
-	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}, state.LevelBucket))
+	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}))
 	entries := tar.NewReader(&out)
 	var request admin.BucketTakeOver
-	for i, want := range []string{admin.BackupTakeOverEntry, "blobs/sha256/" + digest.FromString("mirrored").Encoded(), admin.BackupMetadataEntry} {
+	for i, want := range []string{admin.BackupTakeOverEntry, admin.BackupMetadataEntry} {
 		if name := must(entries.Next()).Name; name != want {
 			t.Fatalf("entry %d is %s, want %s", i, name, want)
 		}
@@ -403,4 +413,22 @@ func TestTakeOverReadsTheSectionOfTheSnapshot(t *testing.T) {
 			t.Errorf("%s: got %+v", key, got)
 		}
 	}
+}
+
+// archiveWithSetting returns an archive whose metadata has one setting.
+func archiveWithSetting(name, value string) []byte {
+	key := "\x05" + name
+	stream := append([]byte("flotilla\x01\x04\x00\x00\x00\x00"), byte(len(key)))
+	stream = append(stream, key...)
+	stream = append(stream, byte(2+len(value)), 1, byte(len(value))) // the record's length, the revision, the value's length
+	stream = append(stream, value+"\x00"...)
+	stream = binary.BigEndian.AppendUint64(stream, 1)
+	sum := sha256.Sum256(stream)
+	stream = append(stream, sum[:]...)
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	must(0, w.WriteHeader(&tar.Header{Name: admin.BackupMetadataEntry, Size: int64(len(stream))}))
+	must(w.Write(stream))
+	must(0, w.Close())
+	return out.Bytes()
 }

@@ -26,7 +26,11 @@ func TestPrintStatus(t *testing.T) {
 		Health:  "ok",
 		Disk:    admin.DiskStatus{Free: 150 << 10, Total: 9 << 30},
 		Notes:   []string{"1 of 4 members is down", "2 blobs are under-replicated"},
-		Votes:   admin.VotesStatus{Summary: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
+		Warnings: []admin.Warning{
+			{Code: "members-down", Message: "1 of 4 members is down"},
+			{Code: "blobs-short", Message: "2 blobs are under-replicated"},
+		},
+		Votes: admin.VotesStatus{Summary: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
 		Members: []admin.MemberStatus{
 			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: admin.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
 			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: admin.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &admin.Failing{Blobs: 2, Why: "the disk is full"}},
@@ -51,12 +55,13 @@ func TestPrintStatus(t *testing.T) {
 	want := `mesh     mesh
 node     a (1), zone z, flotilla v1
 health   ok
-         1 of 4 members is down
-         2 blobs are under-replicated
+         c is down (1 of 4 members is down)
+           2 blobs are under-replicated
+         next step: start or reconnect c; if a member will not return, remove it with flotilla remove
          b could not copy 2 blobs: the disk is full
 votes    3 voters, quorum 2; 1 down; read-only if one more voter fails
 copies   2 of each blob desired; only 1 stored until you add 1 more storage node
-disk     150.0 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
+disk     150 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
 
 NAME  ZONE  ROLE       STATE         PLACEMENT WEIGHT  FREE     VERSION  FEATURE LEVEL  PEER ADDRESS  ID
 a     z     leader     up            5 GiB             3.0 GiB  v1       5              a:1           1
@@ -65,14 +70,14 @@ c     z     voter      down, out     5 GiB             ?        ?        ?      
 d     z     non-voter  up, out       5 GiB             ?        ?        ?              d:1           4
 
 Traffic between zones since the nodes started:
-FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED BY DELTAS
-y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  10 layers downloaded in full: no earlier version (5), fast link (3), unknown compression tool (2)
-z     y   0 B      100.0 MiB  0 B      0 B        0 B
+FROM  TO  PULL     PUSH     REPAIR   REBALANCE  SAVED BY DELTAS
+y     z   3.0 MiB  512 KiB  1.0 TiB  1 B        5.0 GiB  10 layers downloaded in full: no earlier version (5), fast link (3), unknown compression tool (2)
+z     y   0 B      100 MiB  0 B      0 B        0 B
 
 Transfers in progress:
-BLOB                 FROM   TO     RECEIVED  SIZE      TIME LEFT  REQUESTED BY
-sha256:2d711642b726  a (z)  b (y)  1.0 MiB   64.0 MiB  1m3s       a client
-sha256:a1fce4363854  5      b (y)  0 B       5 B       ?          repair
+BLOB                 FROM   TO     RECEIVED  SIZE    TIME LEFT  REQUESTED BY
+sha256:2d711642b726  a (z)  b (y)  1.0 MiB   64 MiB  1m3s       a client
+sha256:a1fce4363854  5      b (y)  0 B       5 B     ?          repair
 and 3 more
 `
 	if out.String() != want {
