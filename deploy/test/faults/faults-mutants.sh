@@ -41,7 +41,6 @@ check() {
     test) (cd "$tree" && go test -count=1 "${how[@]:1}") ;;
     faults)
       go_build "$tree" -o "$work/flotilla" ./cmd/flotilla || return
-      [[ $1 != *upgrade* ]] || { build_commit "${releases[-1]}" "$work/older" && how+=(-old "$work/older"); } || return
       rm -rf "$work/run" && mkdir "$work/run"
       "$work/faults" -dir "$work/run" -flotilla "$work/flotilla" -seed 1 "${how[@]:1}"
       ;;
