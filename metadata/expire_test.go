@@ -346,9 +346,15 @@ func TestMixedLevels(t *testing.T) {
 				_, err := n.DeleteAll(ctx, SettingsMark{}, Deletion{Repo: "r", Manifests: []digest.Digest{blob}})
 				return err
 			},
-			"standing": func() error { _, err := n.write(ctx, &wire.Command{Op: &wire.Command_Standing{}}); return err },
+			"standing": func() error {
+				_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Standing{Standing: &wire.Standing{}}})
+				return err
+			},
 			"settings": func() error { _, err := n.Change(ctx, "x", Change{Key: "k", Value: []byte("v")}); return err },
-			"recover":  func() error { _, err := n.write(ctx, &wire.Command{Op: &wire.Command_Recover{}}); return err },
+			"recover": func() error {
+				_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Recover{Recover: &wire.Recover{}}})
+				return err
+			},
 		} {
 			if err := refused(); !errors.Is(err, oci.ErrUnsupported) {
 				t.Errorf("%s: %v", what, err)

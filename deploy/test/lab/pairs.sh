@@ -132,13 +132,13 @@ pair() {
   for version in 1 2; do tarred "$work/$version" "$pairs/$1.$version.tar.new" && mv "$pairs/$1.$version.tar.new" "$pairs/$1.$version.tar"; done
 }
 
-# format1_bytes NAME REPOSITORY: the size of the delta that the seed sends to a node that knows only the first format. A delta that the
+# fast_bytes NAME REPOSITORY: the size of the delta that the seed sends to a node that asks for the fast format. A delta that the
 # seed refuses or aborts counts as the whole layer.
-format1_bytes() {
+fast_bytes() {
   local old new status
   old=$(packed "$1" 1 docker) new=$(packed "$1" 2 docker)
-  status=$(on h0 curl -sSf -o "$work/delta" -w '%{http_code}' -H 'A-IM: flotilla-delta-1' -H 'Flotilla-Least: 0' \
-    -H "If-None-Match: \"$(hash "$old")\"" "http://127.0.0.1:5000/v2/$2/blobs/$(hash "$new")")
+  status=$(on h0 curl -sSf -o "$work/delta" -w '%{http_code}' -H 'A-IM: flotilla-delta-1' -H 'Flotilla-A-IM: flotilla-delta-2-fast' \
+    -H 'Flotilla-Least: 0' -H "If-None-Match: \"$(hash "$old")\"" "http://127.0.0.1:5000/v2/$2/blobs/$(hash "$new")")
   if [[ $status == 226 && $(tail -c 4 "$work/delta" | od -An -tx1) == ' 06 00 00 00' ]]; then stat -c %s "$work/delta"; else stat -c %s "$new"; fi
 }
 
@@ -162,7 +162,7 @@ pairs_measure() {
   done
 }
 
-# measure_pairsauto: a site that weighs computing time against its link's speed must not get more bytes than format 1 needs.
+# measure_pairsauto: a site that weighs computing time against its link's speed must not get more bytes than the fast format needs.
 # The bound adds 1 MiB for measuring the link.
 measure_pairsauto() {
   local name upgrade_link bytes start took share most
@@ -176,7 +176,7 @@ measure_pairsauto() {
       start=$(zone_bytes h1) bytes=$(stat -c %s "$(packed "$name" 2 docker)")
       took=$(pull_layer h1 "${name//+/p}-docker" v2) || verdict=' pull'
       share=$(over "$(($(zone_bytes h1) - start))" "$bytes")
-      most=$(over "$(($(format1_bytes "$name" "${name//+/p}-docker") + 1048576))" "$bytes")
+      most=$(over "$(($(fast_bytes "$name" "${name//+/p}-docker") + 1048576))" "$bytes")
       keeps bytes "$share" '<=' "$most"
       row "$name" "$upgrade_link" "$share" "$most" "$took" "$(over "$bytes" "$((upgrade_link * 125000))")" "$(deltas h1)"
       lab_down
@@ -188,7 +188,7 @@ measure_pairsauto() {
 measure_pairs() {
   local name package old new most bytes start before=() after=()
   deltas_of=([h1]=always)
-  say $'\n'"| real release | versions | layer MB | format 1 / layer | sent / layer | at most | came as | |"
+  say $'\n'"| real release | versions | layer MB | fast format / layer | sent / layer | at most | came as | |"
   say "| --- | --- | --- | --- | --- | --- | --- | --- |"
   while read -r -u 3 name _ package old new most _; do
     [[ -n $name && " ${PAIRS:-$name} " == *" $name "* ]] || continue
@@ -199,7 +199,7 @@ measure_pairs() {
     push_layer release v2 "$(packed "$name" 2 docker)"
     pull_layer h1 release v2 >/dev/null || verdict=' pull'
     after+=("$(over "$(($(zone_bytes h1) - start))" "$bytes")")
-    before+=("$(over "$(format1_bytes "$name" release)" "$bytes")")
+    before+=("$(over "$(fast_bytes "$name" release)" "$bytes")")
     [[ $most == - ]] || reaches bytes "${after[-1]}" '<=' "$most"
     row "$name" "$package $old to $new" "$(over "$bytes" 1000000)" "${before[-1]}" "${after[-1]}" "$most" "$(deltas h1)"
     lab_down

@@ -3,7 +3,6 @@ package reclaim
 import (
 	"bytes"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -47,8 +46,7 @@ type member struct {
 	standing Standing
 	losses   []repair.Loss
 	refuses  step
-	garbles  bool // the start of a page of entries
-	lastBody []byte
+	garbles  bool         // the start of a page of entries
 	unclosed atomic.Int32 // responses that their callers have not closed
 }
 
@@ -59,7 +57,6 @@ func (n network) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	to := n[r.URL.Host]
 	body, err := io.ReadAll(r.Body)
-	to.lastBody = body
 	if bytes.Contains(body, fmt.Appendf(nil, `"step":%q`, to.refuses)) || to.Serve(peer.WithCaller(r.Context(), "a"), w, body) != nil {
 		w.WriteHeader(http.StatusInternalServerError)
 	}
@@ -253,12 +250,10 @@ func TestAnyMemberMayAskAndReportALoss(t *testing.T) {
 	slow := Replica{Client: b.Client, Now: func() time.Time { return time.Unix(60, 0) }}
 	_, err := slow.FetchStanding(t.Context(), "b")
 	must(t, errors.Join(err, slow.SendLoss(t.Context(), "b", repair.Loss{At: time.Unix(0, 0)})))
-	var released struct{ Loss string }
-	if err := json.Unmarshal(b.lastBody, &released); err != nil || released.Loss == "" {
-		t.Errorf("release 0.5.0 reads the loss %q, %v; want its summary", released.Loss, err)
+	if b.Serve(t.Context(), httptest.NewRecorder(), []byte(`{"step": "loss"}`)) == nil {
+		t.Error("a request without a record is accepted")
 	}
-	must(t, b.Serve(t.Context(), httptest.NewRecorder(), []byte(`{"step": "loss", "loss": "of release 0.5.0"}`)))
-	if len(b.losses) != 2 || !b.losses[0].At.Equal(noon.Add(-time.Minute)) || b.losses[1].Cause != "of release 0.5.0" {
+	if len(b.losses) != 1 || !b.losses[0].At.Equal(noon.Add(-time.Minute)) {
 		t.Errorf("recorded: %+v", b.losses)
 	}
 }

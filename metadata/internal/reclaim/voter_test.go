@@ -46,19 +46,19 @@ func TestChooseSource(t *testing.T) {
 	}
 }
 
-// olderVersion answers like a release without Path.
-type olderVersion struct{}
+// refusingMember answers every request with 404.
+type refusingMember struct{}
 
-func (olderVersion) RoundTrip(r *http.Request) (*http.Response, error) {
+func (refusingMember) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	http.NotFound(w, r)
 	return w.Result(), nil
 }
 
-func TestVoterWaitsForOlderVersion(t *testing.T) {
+func TestVoterWaitsForAMemberThatRefuses(t *testing.T) {
 	record := &Record{Voter: "a", Members: []state.Member{{ID: "a"}, {ID: "b", Name: "n2"}}}
-	_, err := Replica{Client: &http.Client{Transport: olderVersion{}}}.Reclaim(t.Context(), record, nil)
-	if err == nil || !strings.Contains(err.Error(), "n2 runs an older version") {
+	_, err := Replica{Client: &http.Client{Transport: refusingMember{}}}.Reclaim(t.Context(), record, nil)
+	if err == nil || !strings.Contains(err.Error(), "n2 refuses") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -1,7 +1,6 @@
 package repair
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -61,11 +60,6 @@ func TestRecordLoss(t *testing.T) {
 		if got := losses[0].Describe(dir); !strings.Contains(got, part) {
 			t.Errorf("%q lacks %q", got, part)
 		}
-	}
-	var released Report
-	b, err := os.ReadFile(filepath.Join(dir, LossFile))
-	if err := errors.Join(err, json.Unmarshal(b, &released)); err != nil || !released.At.Equal(noon) || !strings.Contains(released.Problem, "an old disk") {
-		t.Errorf("release 0.5.0 reads %+v, %v", released, err)
 	}
 }
 
