@@ -112,6 +112,7 @@ func TestUpgradeKeepsOptionalLayers(t *testing.T) {
 		n.pushWindows(t, "large", true, true)
 		must(t, n.link("r", "idle"))
 		old := backup(t, n)
+		m.restartWithMinLevel()
 		m.advance(25 * time.Hour)
 		expire(t, m.leader(), Expired{}) // a member of the earlier version remains
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -200,12 +201,14 @@ func TestSyncTime(t *testing.T) {
 		}
 		m.sameState()
 
-		old := newMesh(t).addLevel("z", 1)
+		unfinished := newMesh(t)
+		old := unfinished.addLevel("z", state.LevelOptional-1)
 		must(t, old.link("r", "blob"))
+		unfinished.restartWithMinLevel()
 		at := old.LogTime()
 		old.skew.Add(int64(30 * time.Hour))
-		if got, err := old.SyncTime(ctx); err != nil || !got.Equal(at) {
-			t.Errorf("at level 1 log time went on by %v, %v", got.Sub(at), err)
+		if got, err := old.SyncTime(ctx); err != nil || !got.After(at) {
+			t.Errorf("during an upgrade log time went on by %v, %v", got.Sub(at), err)
 		}
 	})
 }
@@ -360,6 +363,7 @@ func TestMixedLevels(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
+		m.restartWithMinLevel()
 		expire(t, m.leader(), Expired{})
 		m.sameState()
 		for _, n := range m.nodes {

@@ -150,6 +150,18 @@ func (m *testMesh) addLevel(zone string, level uint32) *testNode {
 	return n
 }
 
+// restartWithMinLevel undoes what addLevel did to Config.MinLevel. The members keep their recorded levels.
+func (m *testMesh) restartWithMinLevel() {
+	m.minLevel = 0
+	for _, n := range m.nodes {
+		n.stop()
+	}
+	for _, n := range m.nodes {
+		n.start(nil)
+	}
+	m.settle(len(m.nodes))
+}
+
 // make makes a node that belongs to no mesh yet.
 func (m *testMesh) make(zone string) *testNode {
 	m.mu.Lock()
@@ -200,13 +212,13 @@ func (m *testMesh) running() []*testNode {
 	return slices.DeleteFunc(slices.Clone(m.nodes), func(n *testNode) bool { return !n.up })
 }
 
-// leader waits until a running member leads and another write would be taken.
+// leader waits until a running member leads and another write would be taken, unless an upgrade is unfinished.
 func (m *testMesh) leader() *testNode {
 	m.t.Helper()
 	var leader *testNode
 	eventually(m.t, "a leader", func() error {
 		for _, n := range m.running() {
-			if n.Status().State == "leader" && n.Writable(context.Background()) == nil {
+			if n.Status().State == "leader" && (n.CheckUpgraded() != nil || n.Writable(context.Background()) == nil) {
 				leader = n
 				return nil
 			}
