@@ -108,7 +108,7 @@ func TestAddressInCommon(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newCluster(t, 1).nodes[0]
-		other := gossip.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID()}
+		other := gossip.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID(), Level: metadata.FeatureLevel}
 		n.addrHints.Store(other.ID, other.Addr)
 		if err := n.requestAdmission(t.Context(), other); err == nil || !strings.Contains(err.Error(), "start v1 with --advertise") {
 			t.Errorf("asking a node at the own address: %v", err)

@@ -221,7 +221,7 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 					}
 				}).newClient()
 
-				err := n.requestAdmission(t.Context(), gossip.Peer{ID: member.ID, Cluster: meshID})
+				err := n.requestAdmission(t.Context(), gossip.Peer{ID: member.ID, Cluster: meshID, Level: metadata.FeatureLevel})
 				checkErrorText(t, "the request", err, row.want)
 				if got := errors.As(err, new(permanentError)); got != row.isPermanent {
 					t.Errorf("the node gives up: %t, want %t", got, row.isPermanent)
@@ -256,7 +256,7 @@ func TestJoinRequestSaysWhetherTheNodeHasALog(t *testing.T) {
 				writePeerError(w, oci.ErrUnavailable)
 			}).newClient()
 
-			err := n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: n.clusterID()})
+			err := n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: n.clusterID(), Level: metadata.FeatureLevel})
 			if request.Name != n.cfg.Name || request.Blank != want || request.IsManaged != want {
 				t.Errorf("%s sent %+v (%v), want it blank and managed: %t", n.cfg.Name, request, err, want)
 			}
@@ -272,7 +272,7 @@ func TestMemberWithoutMetadataTakesTheMembersFromItsAdmission(t *testing.T) {
 		admitted := joinResponse{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}, Members: []metadata.Member{n.selfMember()}}
 		n.joinClient = scriptedPeers(func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, admitted) }).newClient()
 
-		failOnError(t, n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: state.Cluster}))
+		failOnError(t, n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: state.Cluster, Level: metadata.FeatureLevel}))
 		if got := listMemberIDs(n); !slices.Equal(got, []string{n.id()}) {
 			t.Errorf("during its resync, the node has the members %v, want those of its admission", got)
 		}

@@ -22,6 +22,7 @@ func atLevel(level int) func(*Config) {
 // stopAndUpgrade stops all nodes, and starts those with the given indices at the current level.
 func (c *cluster) stopAndUpgrade(started ...int) {
 	c.t.Helper()
+	c.keepPorts()
 	for i, n := range c.nodes {
 		n.Stop()
 		atLevel(0)(&c.cfgs[i])

@@ -271,7 +271,7 @@ func TestForecastSaysThatALANIsNotMeasured(t *testing.T) {
 	})
 }
 
-func TestForecastSaysThatOlderSitesMayTakeMore(t *testing.T) {
+func TestForecastNotesSitesThatReportNoRule(t *testing.T) {
 	t.Parallel()
 	versions := newRandomVersions(2, 1<<20)
 	simnet.RunSimulated(t, func(t *testing.T) {
@@ -281,7 +281,7 @@ func TestForecastSaysThatOlderSitesMayTakeMore(t *testing.T) {
 		s.publish("pos/till", "next", versions[1])
 		hasNote := func() bool {
 			return slices.ContainsFunc(s.forecast("*", "pos/till:next").Notes, func(note string) bool {
-				return strings.Contains(note, "may download the full size")
+				return strings.Contains(note, "may download more or less")
 			})
 		}
 

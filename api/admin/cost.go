@@ -84,6 +84,11 @@ func (c LinkCost) SummarizeSites() string {
 	return text
 }
 
+// FormatShare returns part as a percentage of whole, such as "1.9 %".
+func FormatShare(part, whole int64) string {
+	return FormatPercent(100 * float64(part) / float64(max(whole, 1)))
+}
+
 // FormatPercent returns a percentage such as "1.9 %". One above zero never shows as zero.
 func FormatPercent(percent float64) string {
 	switch {

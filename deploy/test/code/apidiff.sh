@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Compares the three supported Go packages with the last release, and fails on an incompatible change.
+# Compares the three supported Go packages with the last release, and fails on an incompatible change that
+# apidiff-accepted.txt does not list.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -15,8 +16,9 @@ for package in "${packages[@]}"; do
   (cd "$work/release" && "$apidiff" -w "$work/released.api" "./$package")
 
   # apidiff exits with 0 whatever it finds.
-  (cd "$root" && "$apidiff" -incompatible "$work/released.api" "./$package") | sed "s|^|$package |" | tee -a "$work/breaks"
+  (cd "$root" && "$apidiff" -incompatible "$work/released.api" "./$package") | sed "s|^|$package |" >>"$work/breaks"
 done
 
-say "apidiff: $(wc -l <"$work/breaks") incompatible changes in ${packages[*]} since $release"
-[[ ! -s $work/breaks ]]
+diff <(sed '/^#/d' "$root/deploy/test/code/apidiff-accepted.txt" | sort) <(sort "$work/breaks") ||
+  die "apidiff: the incompatible changes since $release (>) differ from apidiff-accepted.txt (<)"
+say "apidiff: ${packages[*]} have only the $(wc -l <"$work/breaks") accepted incompatible changes since $release"
