@@ -1,10 +1,12 @@
 package node
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -72,12 +74,15 @@ func TestOldMeshIsReadOnlyUntilItsLastMemberIsUpgradedOrRemoved(t *testing.T) {
 					"a tag":      c.do(1, http.StatusServiceUnavailable, http.MethodPut, "/v2/app/manifests/v2", old.manifest),
 					"a deletion": c.do(1, http.StatusServiceUnavailable, http.MethodDelete, "/v2/app/manifests/v1", nil),
 					"a setting":  c.operate(1, http.StatusServiceUnavailable, http.MethodPut, "policy", []byte("settings: {copies: 1}")...),
-					"a restore":  c.operate(1, http.StatusServiceUnavailable, http.MethodPost, "restore", c.backup(0, "")...),
 				} {
 					if !strings.Contains(string(got.body), refusal) {
 						t.Errorf("%s is refused with %s, want the name of the missing member", what, got.body)
 					}
 				}
+
+				// The route would refuse it earlier, because the mesh is not empty.
+				err := c.nodes[1].catalog.Restore(t.Context(), bytes.NewReader(nil), time.Now())
+				checkErrorText(t, "a restore", err, refusal)
 
 				c.awaitWarningCode(1, health.UpgradeUnfinished, refusal)
 				if got := c.nodes[1].Status(t.Context()).Health; !strings.Contains(got, refusal) {
