@@ -1,12 +1,10 @@
 package node
 
 import (
-	"bytes"
 	"fmt"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -50,7 +48,7 @@ func TestOldMeshIsReadOnlyUntilItsLastMemberIsUpgradedOrRemoved(t *testing.T) {
 	t.Parallel()
 	for name, finish := range map[string]func(*cluster){
 		"it starts":     func(c *cluster) { c.restart(2) },
-		"it is removed": func(c *cluster) { c.operate(0, http.StatusNoContent, http.MethodDelete, "members/n2") },
+		"it is removed": func(c *cluster) { c.operate(0, http.StatusAccepted, http.MethodDelete, "members/n2") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
@@ -80,10 +78,6 @@ func TestOldMeshIsReadOnlyUntilItsLastMemberIsUpgradedOrRemoved(t *testing.T) {
 					}
 				}
 
-				// The route would refuse it earlier, because the mesh is not empty.
-				err := c.nodes[1].catalog.Restore(t.Context(), bytes.NewReader(nil), time.Now())
-				checkErrorText(t, "a restore", err, refusal)
-
 				c.awaitWarningCode(1, health.UpgradeUnfinished, refusal)
 				if got := c.nodes[1].Status(t.Context()).Health; !strings.Contains(got, refusal) {
 					t.Errorf("the health is %q, want the refusal", got)
@@ -96,4 +90,19 @@ func TestOldMeshIsReadOnlyUntilItsLastMemberIsUpgradedOrRemoved(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestEmptyOldMeshTakesNoBackupUntilItIsUpgraded(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3, atLevel(metadata.MinLevel-1))
+		c.awaitVoters(3)
+		backup := c.backup(0, "")
+
+		c.stopAndUpgrade(0, 1)
+		got := c.operate(1, http.StatusServiceUnavailable, http.MethodPost, "restore", backup...)
+		if !strings.Contains(string(got.body), "n2 with this version") {
+			t.Errorf("a restore is refused with %s, want the name of the missing member", got.body)
+		}
+	})
 }
