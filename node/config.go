@@ -376,7 +376,7 @@ func (c Config) validate() error {
 		bad("--replicas %d: must be from 1 to 15", c.Replicas)
 	}
 	if c.FeatureLevel != 0 && c.FeatureLevel < c.minLevel() {
-		bad("--feature-level %d: must be %d or more; flotilla status shows the level of the running version", c.FeatureLevel, c.minLevel())
+		bad("--feature-level %d: must be %d or more; remove the setting to finish the earlier upgrade", c.FeatureLevel, c.minLevel())
 	}
 	if c.StopDelay < 0 {
 		bad("--stop-delay %s: must be 0 or more", c.StopDelay)
