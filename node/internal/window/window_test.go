@@ -27,6 +27,7 @@ type fakeNode struct {
 	level    uint32
 	isBefore bool // older than PreviousVersion
 	isSilent bool
+	delay    time.Duration
 }
 
 var (
@@ -43,15 +44,19 @@ type fakeCaller struct {
 	isMember bool
 }
 
-func (c fakeCaller) Call(ctx context.Context, _ string, req peer.Request, out any) error {
+func (c fakeCaller) Call(ctx context.Context, addr string, req peer.Request, out any) error {
+	if addr != req.Node+":5001" {
+		return fmt.Errorf("%s is not at %q", req.Node, addr)
+	}
 	return peer.Call(ctx, &http.Client{Transport: c, Timeout: silenceTimeout}, req, out)
 }
 
 func (c fakeCaller) RoundTrip(r *http.Request) (*http.Response, error) {
 	n := c.nodes[r.URL.Host]
 	w := httptest.NewRecorder()
+	time.Sleep(n.delay)
 	switch {
-	case n.isSilent:
+	case n.isSilent, r.Context().Err() != nil:
 		<-r.Context().Done()
 		return nil, r.Context().Err()
 	case r.URL.Path == stray.HelloPath:
@@ -92,6 +97,8 @@ func TestStartIsRefusedOnlyBesideRunningOldMembers(t *testing.T) {
 	otherEpoch.Epoch++
 	upgradedStray := current
 	upgradedStray.Epoch++
+	distant := older
+	distant.delay = silenceTimeout / 2
 
 	for name, row := range map[string]struct {
 		nodes []fakeNode
@@ -102,6 +109,7 @@ func TestStartIsRefusedOnlyBesideRunningOldMembers(t *testing.T) {
 		"stopped members":              {nodes: []fakeNode{silent, silent}},
 		"an older version":             {[]fakeNode{older}, "node0 runs a version before 0.10.0"},
 		"an older one among others":    {[]fakeNode{previous, silent, older}, "node2 runs a version before 0.10.0"},
+		"an older one that is slow":    {[]fakeNode{previous, distant}, "node1 runs a version before 0.10.0"},
 		"a held level":                 {[]fakeNode{previous, held}, "node1 holds feature level 11"},
 		"an old node of another mesh":  {nodes: []fakeNode{otherMesh}},
 		"an old node of another epoch": {nodes: []fakeNode{otherEpoch}},
@@ -135,6 +143,9 @@ func TestLargeMeshAsksThoseWithTheLowestLevel(t *testing.T) {
 	peers[len(nodes)].Level--
 
 	checkRefusal(t, "many members", c.CheckMembers(t.Context(), ownMesh, peers), "holds feature level 11")
+
+	peers[len(nodes)].Level += 2
+	checkRefusal(t, "many members with lower levels", c.CheckMembers(t.Context(), ownMesh, peers), "")
 }
 
 func TestNewNodeJoinsOnlyWithinTheWindow(t *testing.T) {
@@ -145,7 +156,7 @@ func TestNewNodeJoinsOnlyWithinTheWindow(t *testing.T) {
 		"this version":         {current, ""},
 		"the previous version": {previous, ""},
 		"an older version":     {older, "upgrade to 0.10.0 first, or stop all nodes"},
-		"a held level":         {held, "without --feature-level"},
+		"a held level":         {held, "node0 holds feature level 11"},
 	} {
 		c, peers := newChecker(row.seed)
 		peers[0].Level = row.seed.level
