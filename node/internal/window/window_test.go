@@ -97,6 +97,8 @@ func TestStartIsRefusedOnlyBesideRunningOldMembers(t *testing.T) {
 	otherEpoch.Epoch++
 	upgradedStray := current
 	upgradedStray.Epoch++
+	distantCurrent := current
+	distantCurrent.delay = silenceTimeout / 2
 	distant := older
 	distant.delay = silenceTimeout / 2
 
@@ -114,6 +116,7 @@ func TestStartIsRefusedOnlyBesideRunningOldMembers(t *testing.T) {
 		"an old node of another mesh":  {nodes: []fakeNode{otherMesh}},
 		"an old node of another epoch": {nodes: []fakeNode{otherEpoch}},
 		"an upgraded majority":         {nodes: []fakeNode{older, current}},
+		"an upgraded one that is slow": {nodes: []fakeNode{older, distantCurrent}},
 		"an upgraded stray":            {[]fakeNode{older, upgradedStray}, "upgrade to 0.10.0 first, or stop all nodes"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
