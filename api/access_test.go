@@ -229,6 +229,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"webhooks, which this node lacks", "GET", "/flotilla/v1/webhooks", 400, denied, denied, denied, login},
 			{"a webhook", "POST", "/flotilla/v1/webhooks", 400, denied, denied, denied, login},
 			{"a webhook to remove", "DELETE", "/flotilla/v1/webhooks?name=a", 400, denied, denied, denied, login},
+			{"an upstream to add", "POST", "/flotilla/v1/upstreams", 400, denied, denied, denied, login},
 			{"an upstream to change", "PATCH", "/flotilla/v1/upstreams?host=a.example", 400, denied, denied, denied, login},
 			{"a sync to change", "PATCH", "/flotilla/v1/syncs?repo=docker.io/a", 400, denied, denied, denied, login},
 			{"a webhook to change", "PATCH", "/flotilla/v1/webhooks?name=a", 400, denied, denied, denied, login},

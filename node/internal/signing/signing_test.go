@@ -16,9 +16,11 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 func TestAnotherKeyIsRefused(t *testing.T) {
@@ -244,6 +246,30 @@ func FuzzSignerKeys(f *testing.F) {
 		}
 		if stored, err := compileSigner(s.Signer, rootCache{}); err != nil || stored.describe() != s.describe() {
 			t.Errorf("the stored form differs: %v", err)
+		}
+	})
+}
+
+func TestStatusWarnsOfARuleThatMatchesMirroredRepositories(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, `require: [{repositories: ["**"], signedBy: release}]`)
+		if lines := b.Warnings(); len(lines) > 0 {
+			t.Errorf("without an upstream the warnings are %q, want none", lines)
+		}
+
+		// As in a restore, nothing compares the upstream with the rules.
+		store := upstreams.New(upstreams.Config{
+			Settings: b.cfg.Settings,
+			Catalog:  b.cfg.Catalog,
+			Advise:   func(*settings.Plan, admin.Upstream, string) error { return nil },
+			Log:      b.cfg.Log,
+		})
+		_, err := store.Add(t.Context(), "ann", admin.Upstream{Host: "a.example"})
+		b.must(err)
+
+		if lines := b.Warnings(); len(lines) != 1 || !strings.Contains(lines[0], "matches mirrored repositories") {
+			t.Errorf("with an upstream the warnings are %q, want one about the rule", lines)
 		}
 	})
 }
