@@ -34,7 +34,8 @@ func TestFullCachesComputeADeltaOnce(t *testing.T) {
 	old, renewed := newUpgrade(1<<20, 20_000) // the base is larger than the headroom
 	for name, limit := range map[string]func(*Config){
 		"capacity": withCapacity("6MiB"),
-		"min-free": func(cfg *Config) { cfg.MinFree = "99%" },
+		// An empty file system is above any lower floor, until other tests fill it.
+		"min-free": func(cfg *Config) { cfg.MinFree = "100%" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) { // cached layers must age
