@@ -164,7 +164,7 @@ func (s *server) requireLoginWithoutSync(h handler) handler {
 func (s *server) limitConcurrentUploads(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		name := requestStateFrom(r).accountName
-		if s.Auth.Open() { // without accounts, all clients would share one limit
+		if !s.Auth.HasAccounts() { // without accounts, all clients would share one limit
 			return h(w, r)
 		}
 		if !s.uploadsByAccount.tryAcquire(name, s.Auth.Limits().Uploads) {
@@ -207,15 +207,15 @@ func (c *concurrencyLimiter) release(name string) {
 }
 
 // requireAccount allows every account, regardless of permissions, and holders of the mesh's secret.
-// An anonymous token is refused, because these routes reveal the mesh's layout. A mesh without
-// accounts checks no tokens, so it also accepts one made from another mesh's secret.
+// An anonymous token is refused, because these routes reveal the mesh's layout. A mesh that is open
+// to the client checks no tokens, so it also accepts one made from another mesh's secret.
 //
 // Unlike the other middleware, requireAccount does not first sync the settings. A node that is still
 // joining can therefore report its status.
 func (s *server) requireAccount(h handler) handler {
 	return s.branchOnOperatorToken(h, s.requireLoginWithoutSync(func(w http.ResponseWriter, r *http.Request) error {
-		if requestStateFrom(r).principal.Anonymous() && !s.Auth.Open() {
-			return s.addAuthChallenge(w, r, errAccountNeeded)
+		if requestStateFrom(r).principal.Anonymous() && !s.Auth.IsOpenTo(r) {
+			return s.addAuthChallenge(w, r, s.refuseAnonymous())
 		}
 		return h(w, r)
 	}))
@@ -227,11 +227,11 @@ func (s *server) requireActionOrOperator(act auth.Action, h handler) handler {
 }
 
 // branchOnOperatorToken verifies an operator token and calls forOperator. Requests without such a
-// token, and all requests to a mesh without accounts, go to forOthers unchecked.
+// token, and those of a client to which the mesh is open, go to forOthers unchecked.
 func (s *server) branchOnOperatorToken(forOperator, forOthers handler) handler {
 	checked := s.requireAdmin(forOperator)
 	return func(w http.ResponseWriter, r *http.Request) error {
-		if _, ok := extractOperatorToken(r); ok && !s.Auth.Open() {
+		if _, ok := extractOperatorToken(r); ok && !s.Auth.IsOpenTo(r) {
 			return checked(w, r)
 		}
 		return forOthers(w, r)
@@ -260,7 +260,7 @@ func (s *server) withOptionalLogin(h handler) handler {
 	}
 }
 
-// requireAdminUnlessOpen is like requireAdminOrAuditor, but allows every client if the mesh has no accounts.
+// requireAdminUnlessOpen is like requireAdminOrAuditor, but allows every client to which the mesh is open.
 // It protects responses that cover all repositories, including those that an ordinary account may not see.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
 	asAdmin := s.requireAdminOrAuditor(h)
@@ -269,7 +269,7 @@ func (s *server) requireAdminUnlessOpen(h handler) handler {
 		if err := s.Auth.Prove(r.Context(), false); err != nil { // a node with stale settings could wrongly see no accounts
 			return err
 		}
-		if s.Auth.Open() {
+		if s.Auth.IsOpenTo(r) {
 			return login(w, r)
 		}
 		return asAdmin(w, r)
@@ -331,6 +331,14 @@ func (s *server) requireAccountAfterSync(h handler) handler {
 
 var errAccountNeeded = oci.ErrUnauthorized.Because("this request needs an account")
 
+// refuseAnonymous returns the error for an anonymous client that the mesh would serve if it were open.
+func (s *server) refuseAnonymous() error {
+	if !s.Auth.HasAccounts() {
+		return auth.ErrNotOpen
+	}
+	return errAccountNeeded
+}
+
 // auditOrAdminAction returns the permission that r needs on a route that is open to auditors: Audit for GET
 // and HEAD, and Admin for other methods.
 func auditOrAdminAction(r *http.Request) auth.Action {
@@ -368,7 +376,7 @@ func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) h
 		if err == nil {
 			err = allow(r)
 		}
-		if errors.Is(err, oci.ErrUnauthorized) && err != errAccountNeeded && r.Header.Get("Authorization") == "" {
+		if errors.Is(err, oci.ErrUnauthorized) && err != errAccountNeeded && err != auth.ErrNotOpen && r.Header.Get("Authorization") == "" {
 			err = oci.ErrUnauthorized.Because("this request needs an administrator's account, or the mesh's secret")
 		}
 		if err != nil {
@@ -465,7 +473,7 @@ func requiredTokenScope(repo string, act auth.Action) auth.Scope {
 // challenge lists the required scopes, as other registries do. A repository that the request does
 // not name is never revealed to a token that does not cover it.
 func (s *server) findAllowedMountSource(w http.ResponseWriter, r *http.Request, repo, from string, d digest.Digest) (source string, ok bool, err error) {
-	if s.Auth.Open() {
+	if s.Auth.IsOpenTo(r) {
 		return from, true, nil
 	}
 	const maxCandidates = 1000 // if none of these is readable, the client uploads the blob

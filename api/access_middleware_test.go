@@ -225,7 +225,7 @@ func TestWhoCountsAgainstARateLimit(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, withSecret)
-		_, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false)
+		_, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), true)
 		requireSuccess(t, err)
 		n.apply(t, "limits: {accountRequests: 0.01, addressRequests: 0.01}")
 
@@ -488,7 +488,7 @@ func TestDryRunDoesNotReachTheLogin(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, nil)
 		ci := idptest.New(t, n.now)
-		_, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false)
+		_, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), true)
 		requireSuccess(t, err)
 		document := fmt.Appendf(nil, `
 rules: [{who: [ci], repositories: ["**"], allow: [admin]}]

@@ -64,7 +64,7 @@ func guardedWithMemory(t testing.TB, memory int64) (*node, *lines) {
 		cfg.Audit, cfg.RequestMemory = slog.New(slog.NewJSONHandler(audit, nil)), memory
 	})
 	for _, name := range []string{root, alice, bob, carol} {
-		if _, _, err := n.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), false); err != nil {
+		if _, _, err := n.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), name == root); err != nil {
 			t.Fatal(err)
 		}
 	}

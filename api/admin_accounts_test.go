@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -53,15 +54,15 @@ func TestConcurrentDemotionsLeaveAnAdministrator(t *testing.T) {
 	})
 }
 
-func TestFirstAccountIsReportedAsAdministrator(t *testing.T) {
+func TestOnlyTheFieldAdminMakesAnAdministrator(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, withSecret)
 		for _, want := range []struct {
 			name    string
 			isAdmin bool
-		}{{"first", true}, {"second", false}} {
-			got := n.do(t, "POST", "/flotilla/v1/accounts", secret, `{"kind":"robot","name":"`+want.name+`"}`).want(t, 201, nil)
+		}{{"first", false}, {"second", true}} {
+			got := n.do(t, "POST", "/flotilla/v1/accounts", secret, fmt.Sprintf(`{"kind":"robot","name":%q,"admin":%t}`, want.name, want.isAdmin)).want(t, 201, nil)
 			if strings.Contains(got.body, `"admin":true`) != want.isAdmin {
 				t.Error(got.body)
 			}

@@ -22,7 +22,7 @@ func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	if isSwitchOn(r, "best-effort") {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
 		// holds password hashes.
-		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
+		allowsStale := requestStateFrom(r).isOperator || s.Auth.IsOpenTo(r)
 		if isSwitchOn(r, "unconfirmed") {
 			return s.Admin.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 		}

@@ -41,7 +41,7 @@ func TestDeletionFollowsThePolicy(t *testing.T) {
 			cfg.Audit, cfg.Admin.Deleter = slog.New(slog.NewJSONHandler(audit, nil)), deleter
 		})
 		for _, name := range []string{root, alice} {
-			if _, _, err := n.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), false); err != nil {
+			if _, _, err := n.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), name == root); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -42,7 +42,7 @@ func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	repo := targets.Scanning.Repository
-	targets.Open = s.Auth.Open()
+	targets.Open = !s.Auth.HasAccounts()
 	targets.Refusal = predictResultRefusal(r.Context(), repo, s.Auth.Immutable(repo, scanresult.Tag), s.Admin.Quotas, s.Admin.DescribeNeeds)
 	for _, action := range []auth.Action{auth.Pull, auth.List, auth.Push, auth.Delete} {
 		if errors.Is(s.Auth.Allow(requestStateFrom(r).principal, repo, action), oci.ErrDenied) {

@@ -169,7 +169,7 @@ func TestImagesBySecret(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, withSecret)
 		m := n.pushImage(t, "team-a/app", "x", "latest")
-		if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {
+		if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), true); err != nil {
 			t.Fatal(err)
 		}
 		for _, path := range []string{"images", "history", "tags?repo=team-a/app"} {

@@ -18,7 +18,7 @@ const maxMachineReportSize = 512 << 10
 func (s *server) requireMachineAccount(h handler) handler {
 	return s.branchOnOperatorToken(h, func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
-		state.authorize = func() error { return s.addAuthChallenge(w, r, s.checkMayReport(state.principal)) }
+		state.authorize = func() error { return s.addAuthChallenge(w, r, s.checkMayReport(r)) }
 		if err := s.syncAndAuthenticate(state, w, r, "report", false); err != nil {
 			return s.addAuthChallenge(w, r, err)
 		}
@@ -29,12 +29,13 @@ func (s *server) requireMachineAccount(h handler) handler {
 	})
 }
 
-func (s *server) checkMayReport(p auth.Principal) error {
-	if s.Auth.Open() || s.Auth.Allow(p, "", auth.Admin) == nil {
+func (s *server) checkMayReport(r *http.Request) error {
+	p := requestStateFrom(r).principal
+	if s.Auth.IsOpenTo(r) || s.Auth.Allow(p, "", auth.Admin) == nil {
 		return nil
 	}
 	if p.Anonymous() {
-		return errAccountNeeded
+		return s.refuseAnonymous()
 	}
 	current, err := s.currentHousekeeping()
 	if err != nil {
@@ -77,7 +78,7 @@ func (s *server) listMachines(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if state := requestStateFrom(r); !state.isOperator && !s.Auth.Open() && s.Auth.Allow(state.principal, "", auth.Audit) != nil {
+	if state := requestStateFrom(r); !state.isOperator && !s.Auth.IsOpenTo(r) && s.Auth.Allow(state.principal, "", auth.Audit) != nil {
 		list.Machines = slices.DeleteFunc(slices.Clone(list.Machines), func(m admin.MachineStatus) bool { return m.Account != state.accountName })
 		list.Images = slices.DeleteFunc(slices.Clone(list.Images), func(i admin.RunningImageStatus) bool {
 			if i.Repository == "" {

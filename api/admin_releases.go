@@ -24,7 +24,7 @@ func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (Relea
 	state := requestStateFrom(r)
 	hasAccount := state.isOperator || !state.principal.Anonymous()
 	viewer := ReleaseViewer{
-		MayList: func(string) bool { return true }, SeesAccounts: hasAccount, CountsSites: hasAccount || s.Auth.Open(),
+		MayList: func(string) bool { return true }, SeesAccounts: hasAccount, CountsSites: hasAccount || s.Auth.IsOpenTo(r),
 		SeesSiteNames: s.maySeeSiteNames(r),
 	}
 	if state.isOperator {

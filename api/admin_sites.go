@@ -16,7 +16,7 @@ import (
 
 // errNoAccountsForSites keeps anybody from believing that a site's rights are limited while every
 // client may do everything.
-var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so anyone may pull and push everything: add one with flotilla user add before you add sites")
+var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so sites cannot log in: run flotilla user add NAME --admin before you add sites")
 
 // requireFleetAdmin protects the admin routes about sites, and sends the result of h as JSON.
 func (s *server) requireFleetAdmin(status int, h func(*http.Request) (any, error)) handler {
@@ -57,7 +57,7 @@ func (s *server) addSite(r *http.Request) (any, error) {
 	if err := decodeJSONBody(r, &site); err != nil {
 		return nil, err
 	}
-	if s.Auth.Open() {
+	if !s.Auth.HasAccounts() {
 		return nil, errNoAccountsForSites
 	}
 	return s.Fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
@@ -152,7 +152,7 @@ func (s *server) addSiteToken(r *http.Request) (any, error) {
 	if err := decodeJSONBody(r, &token); err != nil {
 		return nil, err
 	}
-	if s.Auth.Open() {
+	if !s.Auth.HasAccounts() {
 		return nil, errNoAccountsForSites
 	}
 	return s.Fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)

@@ -67,7 +67,7 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 
 func (s *server) maySeeAllSpace(r *http.Request) bool {
 	state := requestStateFrom(r)
-	return state.isOperator || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
+	return state.isOperator || s.Auth.IsOpenTo(r) || s.Auth.Allow(state.principal, "", auth.Audit) == nil
 }
 
 // listVisibleQuotas returns the quotas that cover the repositories in repos to which the sender may push. A

@@ -82,7 +82,7 @@ func (b awaitedBody) Read(p []byte) (int, error) {
 func (s *server) requireOwnTransfer(h func(http.ResponseWriter, *http.Request, *transfer.Transfer) error) handler {
 	return s.requireAccount(func(w http.ResponseWriter, r *http.Request) error {
 		t := s.transfers.Find(r)
-		if t == nil || (!s.Auth.Open() && t.Account != requestStateFrom(r).accountName) {
+		if t == nil || (!s.Auth.IsOpenTo(r) && t.Account != requestStateFrom(r).accountName) {
 			return errTransferUnknown
 		}
 		return h(w, r, t)

@@ -149,7 +149,7 @@ func (m *fakeMesh) link(repo, content string) {
 }
 
 func (m *fakeMesh) addUser(name string) {
-	if _, _, err := m.auth.AddUser(m.t.Context(), "test", name, strings.Repeat(name, 3), false); err != nil {
+	if _, _, err := m.auth.AddUser(m.t.Context(), "test", name, strings.Repeat(name, 3), name == root); err != nil {
 		m.t.Fatal(err)
 	}
 }

@@ -83,11 +83,11 @@ func (s *server) serveMetrics(w http.ResponseWriter, r *http.Request) error {
 }
 
 // maySeeAllMetrics reports whether the client may see the unredacted metrics, which include the repository
-// patterns of syncs. That requires an administrator, unless the mesh has no accounts. Invalid credentials are
+// patterns of syncs. That requires an administrator, unless the mesh is open to it. Invalid credentials are
 // treated as absent, because a proxy in front of /metrics may forward its own credentials. A scrape without
 // credentials never waits for the mesh, and is not rate-limited.
 func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
-	if s.Auth.Open() {
+	if s.Auth.IsOpenTo(r) {
 		return true
 	}
 	if !auth.ShowsCredentials(r) {
@@ -103,7 +103,7 @@ func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
 // because they may belong to repositories that other accounts cannot see.
 func (s *server) getStatus(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
-	digests := state.action == auth.Admin.String() || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
+	digests := state.action == auth.Admin.String() || s.Auth.IsOpenTo(r) || s.Auth.Allow(state.principal, "", auth.Audit) == nil
 	return writeJSON(w, http.StatusOK, s.Status(r.Context(), digests))
 }
 

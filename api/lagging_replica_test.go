@@ -119,7 +119,7 @@ func TestLaggingReplicaCatchesUpBeforeItDecides(t *testing.T) {
 		leader := base.serveCatalog(t, ahead)
 		follower := base.serveCatalog(t, behind)
 		for _, name := range []string{root, alice, bob, carol} {
-			_, _, err := leader.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), false)
+			_, _, err := leader.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), name == root)
 			requireSuccess(t, err)
 		}
 		leader.apply(t, policy)

@@ -59,8 +59,8 @@ func (s *server) requireSession(h handler) handler {
 		if err := s.syncAndAuthenticate(state, w, r, formAction, r.Method == http.MethodPost); err != nil {
 			return err
 		}
-		if s.Auth.Open() {
-			return oci.ErrNotFound.Because("this registry has no accounts; flotilla user add creates the first one")
+		if !s.Auth.HasAccounts() {
+			return oci.ErrNotFound.Because("this registry has no accounts; flotilla user add NAME --admin creates the first one")
 		}
 		if !auth.HasSessionCookie(r) {
 			return oci.ErrUnauthorized.Because("this page needs a login")

@@ -92,7 +92,7 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	s.addTagHistory(&view, r)
 	addRollout(r.Context(), &view, s.Fleet, ref)
 	view.IsTakenBack = view.Sites.TakenBack || s.isTakenBack(repo, found.Digest)
-	mayChange := s.Auth.Open() || !requestStateFrom(r).principal.Anonymous()
+	mayChange := s.Auth.IsOpenTo(r) || !requestStateFrom(r).principal.Anonymous()
 	view.MayTag = mayChange // a promotion needs no right to push here
 	view.MayFetch = mayChange
 	view.Fetching = r.URL.Query().Get("fetching")

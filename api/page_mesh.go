@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
@@ -14,7 +15,8 @@ func (s *server) serveAccessPage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Access{Frame: s.newPageFrame(r, "Access")}
 	view.Who, view.What = readCheckQuery(r)
 	view.Here = "/access"
-	if s.Auth.Open() {
+	if !s.Auth.HasAccounts() {
+		view.IsOpen = s.Auth.Openness() != auth.Closed
 		return s.pages.Write(w, http.StatusOK, view)
 	}
 	accounts, err := s.managerFor(r).Accounts()

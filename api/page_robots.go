@@ -111,11 +111,7 @@ func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) erro
 		return err
 	}
 	outcome := s.buildNewSecretPage(r, "The robot "+name+" was added", made)
-	if made.Account.Admin {
-		outcome.Warnings = append(outcome.Warnings, "It is the first account of the mesh, so it is an administrator.")
-	} else {
-		outcome.Message += " It may do only what the rules allow."
-	}
+	outcome.Message += " It may do only what the rules allow."
 	if made.Account.Blocked {
 		outcome.Warnings = append(outcome.Warnings, "Its name is blocked, so it cannot log in until an administrator of the mesh unblocks it.")
 	}

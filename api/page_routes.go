@@ -114,12 +114,12 @@ func (s *server) serveStaticFile(w http.ResponseWriter, r *http.Request) error {
 func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	_, host := s.clientSchemeAndHost(r)
 	principal := requestStateFrom(r).principal
-	f := web.Frame{Title: title, Host: host, Node: s.Node, Accounts: !s.Auth.Open()}
+	f := web.Frame{Title: title, Host: host, Node: s.Node, Accounts: s.Auth.HasAccounts()}
 	if !principal.Anonymous() {
 		f.Account = principal.Name()
 	}
 	f.Refusal = requestStateFrom(r).formRefusal
-	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
+	f.Admin = s.Auth.IsOpenTo(r) || s.Auth.Allow(principal, "", auth.Audit) == nil
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
 	f.HasSites = s.maySeeSiteNames(r) && s.Fleet.CountSites() > 0
 	f.HasReleases = (f.Admin || f.Account != "") && s.Fleet.CountSites() > 0
@@ -227,6 +227,9 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 	switch {
 	case r.URL.Path == loginPath, strings.HasPrefix(r.URL.Path, auth.SSOPath):
 		view = s.newLoginView(r, e.Message)
+	case status == http.StatusUnauthorized && !s.Auth.HasAccounts(): // nobody could log in
+		failure.Message = auth.ErrNotOpen.Message
+		view = failure
 	case status == http.StatusUnauthorized:
 		if requestStateFrom(r).principal.Anonymous() { // clear an expired session, which would otherwise block public pages too
 			http.SetCookie(w, auth.EndSession(s.clientUsesHTTPS(r)))

@@ -123,7 +123,7 @@ func newTagBench(t *testing.T) *tagBench {
 	}
 	b.to = digest.FromString(b.index)
 	for _, name := range []string{root, carol} {
-		if _, _, err := b.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), false); err != nil {
+		if _, _, err := b.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), name == root); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -22,7 +22,7 @@ func NewDeltaBaseRule(catalog *metadata.Catalog, mirror Mirror) func(ctx context
 // mayUseAsDeltaBase applies that rule to the sender of r. A base that fails it is treated as unknown.
 func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Digest) bool {
 	mayPull := func(other string) bool {
-		return s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil
+		return s.Auth.IsOpenTo(r) || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil
 	}
 	return deltaBaseRule{s.Catalog, s.Mirror}.allows(r.Context(), repo, base, mayPull)
 }

@@ -123,7 +123,7 @@ func newRightsMesh(t *testing.T) *rightsMesh {
 	m := &rightsMesh{t: t, node: newNode(t, withSecret), siteSecret: sitelist.NewSecret()}
 	m.provider = idptest.New(t, m.now)
 	m.tokenServerKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	_, _, err := m.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false)
+	_, _, err := m.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), true)
 	m.must(err)
 	m.stock(t, "app", "v1")
 

@@ -15,7 +15,7 @@ import (
 // customers or places. Every route and page that is open to others asks it, and gives them only counts.
 func (s *server) maySeeSiteNames(r *http.Request) bool {
 	state := requestStateFrom(r)
-	return state.isOperator || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
+	return state.isOperator || s.Auth.IsOpenTo(r) || s.Auth.Allow(state.principal, "", auth.Audit) == nil
 }
 
 // checkSitePattern keeps an account that may only pull from spelling out the names of sites with one pattern after another.

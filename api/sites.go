@@ -103,7 +103,7 @@ func (s *server) requireSite(h func(w http.ResponseWriter, r *http.Request, site
 		case isSite:
 			state.action = "" // thousands of polls and reports would drown the audit log
 			return h(w, r, site)
-		case s.Auth.Open(): // perhaps about to be restored; a 401 would tell the site that it was revoked
+		case !s.Auth.HasAccounts(): // perhaps about to be restored; a 401 would tell the site that it was revoked
 			return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
 		case state.principal.Anonymous():
 			return s.addAuthChallenge(w, r, oci.ErrUnauthorized.Because("this request needs a site's credential"))
@@ -128,7 +128,7 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 	if sitelist.CheckName(request.Name) == nil {
 		state.subject = request.Name
 	}
-	if s.Auth.Open() {
+	if !s.Auth.HasAccounts() {
 		return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
 	}
 	response, err := s.Fleet.Enrol(r.Context(), request)

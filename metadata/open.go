@@ -287,21 +287,24 @@ func (c *Catalog) electSelf() error {
 // Found creates a mesh with self, this node, as its only voter, and returns once that is committed.
 // It can be repeated after a crash: it completes an interrupted bootstrap, and leaves an existing
 // mesh unchanged. A node that may already belong to another mesh must not call it.
-func (c *Catalog) Found(ctx context.Context, mesh Cluster, self Member) error {
+//
+// The settings are written before the mesh exists, so every replica that knows the mesh has them. Their keys
+// must begin with "!", which exempts them from being erased by a restore.
+func (c *Catalog) Found(ctx context.Context, mesh Cluster, self Member, settings ...Change) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	if err := c.bootstrap(ctx, mesh, self); err != nil {
+	if err := c.bootstrap(ctx, mesh, self, settings); err != nil {
 		return fmt.Errorf("found the mesh: %w", err)
 	}
 	return nil
 }
 
-// bootstrap implements Found: it bootstraps Raft if needed, and then writes the first member and the
-// cluster record.
-func (c *Catalog) bootstrap(ctx context.Context, mesh Cluster, self Member) error {
+// bootstrap implements Found: it bootstraps Raft if needed, and then writes the settings, the first
+// member and the cluster record.
+func (c *Catalog) bootstrap(ctx context.Context, mesh Cluster, self Member, settings []Change) error {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	voter := raft.Server{ID: raft.ServerID(c.cfg.ID), Address: raft.ServerAddress(c.cfg.ID)}
@@ -325,6 +328,12 @@ func (c *Catalog) bootstrap(ctx context.Context, mesh Cluster, self Member) erro
 	}
 	if c.state.Cluster().ID != "" {
 		return nil
+	}
+
+	if len(settings) > 0 {
+		if _, err := c.Change(ctx, "", settings...); err != nil {
+			return err
+		}
 	}
 	_, err = c.write(ctx, newMemberCommand(self, &mesh))
 	return err

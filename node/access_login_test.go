@@ -21,7 +21,7 @@ import (
 // mesh that it joins and not of what it knew before.
 func TestSayWhoMay(t *testing.T) {
 	t.Parallel()
-	const anybody, plain = "every client that reaches it can pull", "accepts passwords over plain HTTP"
+	const anybody, plain = "other machines get only what anonymous.pull lists", "accepts passwords over plain HTTP"
 	for _, row := range []struct {
 		name       string
 		accounts   bool
@@ -34,7 +34,7 @@ func TestSayWhoMay(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
 				c := newCluster(t, 1)
 				if row.accounts {
-					if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
+					if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", true); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -43,7 +43,7 @@ func TestSayWhoMay(t *testing.T) {
 					cfg.Listen, cfg.Log = "0.0.0.0:0", slog.New(slog.NewTextHandler(&log, nil))
 				})
 				c.await("what the node says", func() error {
-					if len(log.with("level=WARN", row.says)) == 0 {
+					if len(log.with(row.says)) == 0 {
 						return errors.New("it has not said " + row.says)
 					}
 					return nil
@@ -62,7 +62,7 @@ func TestMountFromAnyRepository(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
+		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", true); err != nil {
 			t.Fatal(err)
 		}
 		login := []string{"Authorization", "Basic " + base64.StdEncoding.EncodeToString([]byte("root:rootrootroot"))}

@@ -62,17 +62,24 @@ func (c *cluster) accounts() (password string) {
 	c.t.Helper()
 	password = "a long password"
 	c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"rules":[{"who":["shop"],"repositories":["apps/**"],"allow":["pull","list"]}]}`)...)
-	for _, name := range []string{"ann", "shop"} { // the first is an administrator
-		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"`+name+`","kind":"user","password":"`+password+`"}`)...)
+	for _, name := range []string{"ann", "shop"} {
+		c.addUser(name, name == "ann")
 	}
 	return password
+}
+
+// addUser adds a user with the password "a long password".
+func (c *cluster) addUser(name string, isAdmin bool) {
+	c.t.Helper()
+	body := fmt.Appendf(nil, `{"name":%q,"kind":"user","password":"a long password","admin":%t}`, name, isAdmin)
+	c.operate(0, http.StatusCreated, http.MethodPost, "accounts", body...)
 }
 
 // addAnnAndCI adds an administrator, and the account of ciLogin.
 func (c *cluster) addAnnAndCI() {
 	c.t.Helper()
 	for _, name := range []string{"ann", "ci"} {
-		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"`+name+`","kind":"user","password":"a long password"}`)...)
+		c.addUser(name, name == "ann")
 	}
 }
 
@@ -92,7 +99,7 @@ func (c *cluster) applyDocument(text string) (applied admin.Applied) {
 // restrictTo turns accounts on, and lets anonymous clients pull only from these repositories.
 func (c *cluster) restrictTo(public ...string) {
 	c.t.Helper()
-	c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
+	c.addUser("ann", true)
 	c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["`+strings.Join(public, `","`)+`"]}}`)...)
 }
 

@@ -104,8 +104,8 @@ func newSmallHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h.cluster = h.newMesh(t, change...)
 	h.target.Store(&url.URL{Scheme: "http", Host: h.nodes[0].Addr()})
 	h.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":[]},"rules":[{"who":["ci"],"repositories":["pos/**"],"allow":["pull","push"]}]}`)...)
-	for _, name := range []string{"ann", "ci"} { // the first is an administrator
-		h.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"`+name+`","kind":"user","password":"a long password"}`)...)
+	for _, name := range []string{"ann", "ci"} {
+		h.addUser(name, name == "ann")
 	}
 	return h
 }

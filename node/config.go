@@ -58,6 +58,7 @@ type Config struct {
 	ScrubRate    string        // bytes per second at which stored blobs are verified
 	OutAfter     time.Duration // downtime after which a member's blobs are replicated elsewhere; the leader's value applies
 	TagReads     string        // consistency of tag reads: linearizable, strict or local
+	Open         bool          // every client may pull, push and delete while there are no accounts; set when the mesh is created
 	AllowSparse  bool          // images may be pushed before their blobs; set when the mesh is created, ignored later
 	StopDelay    time.Duration // how long Run keeps serving after ctx ends, while /readyz answers 503; 0 stops at once
 

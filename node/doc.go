@@ -65,6 +65,7 @@
 // Membership:
 //
 //	join.go                   creating, joining and rejoining a mesh
+//	founding.go               the settings with which a new mesh is created
 //	join_admit.go             the member's side of the join protocol
 //	feature_level.go          holding the feature level, so that an upgrade can be undone
 //	upgrade.go                refuses to run beside old members, and holds work back until all are upgraded

@@ -187,8 +187,8 @@ func TestReportsGrantNoAccess(t *testing.T) {
 		}
 		s.Private(s.Name("private"))
 		c.applyDocument(`rules: [{who: [machines, ci], repositories: ["docker.io/library/app"], allow: [pull]}, {who: [machines], repositories: ["docker.io/library/private"], allow: [pull]}]`)
-		for _, name := range []string{"ann", "ci", "machines"} { // the first is an administrator
-			c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"`+name+`","kind":"user","password":"a long password"}`)...)
+		for _, name := range []string{"ann", "ci", "machines"} {
+			c.addUser(name, name == "ann")
 		}
 		const path = "/flotilla/v1/machines"
 		machineLogin := "Basic " + base64.StdEncoding.EncodeToString([]byte("machines:a long password"))

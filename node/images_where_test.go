@@ -186,7 +186,7 @@ func TestWhereIsolated(t *testing.T) {
 		}
 
 		// The holder of the mesh's secret may ask where there are accounts.
-		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
+		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", true); err != nil {
 			t.Fatal(err)
 		}
 		c.do(0, http.StatusUnauthorized, http.MethodGet, "/flotilla/v1/where?repo=secret&ref=v1", nil)

@@ -82,7 +82,7 @@ func (n *Node) createMesh(ctx context.Context) error {
 	if err := n.recordMeshMembership(ctx, c, true); err != nil {
 		return err
 	}
-	if err := n.catalog.Found(ctx, c, n.selfMember()); err != nil {
+	if err := n.catalog.Found(ctx, c, n.selfMember(), n.foundingSettings()...); err != nil {
 		return fmt.Errorf("create a mesh: %w", err)
 	}
 	if err := n.applier.ApplyToNewMesh(ctx); err != nil {

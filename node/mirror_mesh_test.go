@@ -155,7 +155,7 @@ func TestMirrorAccess(t *testing.T) {
 		c := newCluster(t, 1)
 		s, path, image := c.outsidePrivate(0)
 		user, password := s.Account()
-		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
+		c.addUser("ann", true)
 		c.do(0, http.StatusUnauthorized, http.MethodGet, path("/manifests/v"), nil)
 		c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["`+s.Host+`/**"]}}`)...)
 		for _, header := range []string{"", "Basic " + "Ym9iOndyb25n", "Bearer nonsense"} {

@@ -283,7 +283,7 @@ func TestMigrationFromAMeshCopiesPrivateRepositories(t *testing.T) {
 			old.push(0, repo, "v1", img)
 		}
 		old.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["public/**"]}}`)...)
-		old.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
+		old.addUser("ann", true)
 
 		c.addUpstream(0, admin.Upstream{Host: "old.test", URL: old.url(0, ""), Username: "ann", Password: "a long password"})
 		c.sync(0, admin.Sync{Repo: "old.test/**"})

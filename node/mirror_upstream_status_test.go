@@ -93,7 +93,7 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 		if notes := fmt.Sprint(c.nodes[0].Status(t.Context()).Notes); strings.Contains(notes, closed) {
 			t.Errorf("without accounts: %s", notes)
 		}
-		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"kind":"user","name":"root","password":"long enough"}`)...)
+		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"kind":"user","name":"root","password":"long enough","admin":true}`)...)
 		report := c.nodes[0].buildStatusReport(t.Context())
 		for where, text := range map[string]string{"status": fmt.Sprint(report.Notes), "page": fmt.Sprint(toWebMesh(report).Notes)} {
 			if !strings.Contains(text, closed+"docker.io") || strings.Contains(text, closed+far.Host) || !strings.Contains(text, "certificate for docker.io expires") {

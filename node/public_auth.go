@@ -25,6 +25,7 @@ func (n *Node) authFeature() feature {
 		jobs: []job{
 			{name: "note expired accounts", interval: n.cfg.timing().housekeepingInterval, run: n.saveAccountExpiryMark},
 			{name: "refresh the keys of trusted issuers", interval: n.cfg.timing().housekeepingInterval, leaderOnly: true, run: n.auth.RefreshDueKeys},
+			{name: "close an upgraded mesh that has accounts", interval: n.cfg.timing().housekeepingInterval, run: n.closeAfterUpgrade},
 			{name: "note used accounts", interval: 10 * time.Minute, run: n.saveAccountLastUse},
 		},
 		peerRoutes: func(mux *http.ServeMux) {
@@ -42,6 +43,7 @@ func (n *Node) authFeature() feature {
 			{Name: "login-cookie", What: "the cookie of a login in progress", Where: sealed.Elsewhere, Purpose: "login attempt .+"},
 		},
 		warnings: []health.Source{
+			health.FromLines(health.MeshOpen, n.auth.OpenWarnings),
 			health.FromLines(health.IssuerKeys, n.auth.IssuerWarnings),
 			health.FromLines(health.Accounts, n.auth.Notes),
 			health.FromLines(health.SSO, n.auth.SSOWarnings),
@@ -57,6 +59,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 	a, err := auth.New(auth.Config{
 		Settings:     api.Settings(n.catalog),
 		Mesh:         func() string { return n.catalog.Cluster().ID },
+		Node:         n.cfg.Name,
 		Htpasswd:     n.cfg.Htpasswd,
 		Certificates: n.cfg.TLSClientCA != "",
 		PublicURL:    n.cfg.PublicURL,
@@ -90,6 +93,12 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 	return a, nil
 }
 
+func (n *Node) closeAfterUpgrade(ctx context.Context) {
+	if err := n.auth.CloseAfterUpgrade(ctx); err != nil {
+		n.log.Debug("cannot store that the mesh is not open; trying again later", "error", err)
+	}
+}
+
 // saveAccountLastUse stores the day on which each account was last used at this node.
 func (n *Node) saveAccountLastUse(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -110,8 +119,8 @@ func Authorities(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// warnOfInsecureAccess logs a warning if other machines can reach the public port and it has no
-// accounts, or takes passwords without TLS. It first waits until this node has the mesh's accounts.
+// warnOfInsecureAccess logs whether the public port refuses other machines for lack of accounts, or takes their
+// passwords without TLS. It first waits until this node has the mesh's accounts.
 func (n *Node) warnOfInsecureAccess(ctx context.Context) {
 	for n.auth.Prove(ctx, true) != nil {
 		select {
@@ -120,11 +129,15 @@ func (n *Node) warnOfInsecureAccess(ctx context.Context) {
 		case <-time.After(joinRetryInterval):
 		}
 	}
-	if n.auth.Open() && port.IsReachableFromNetwork(n.publicLn.Addr()) {
-		n.log.Warn("the public port is reachable from other machines and there are no accounts: every client that reaches it can pull, push and delete; create an account with flotilla user add",
-			"listen", n.publicLn.Addr().String())
+	isClosed := !n.auth.HasAccounts() && n.auth.Openness() == auth.Closed
+	if isClosed && n.cfg.Open {
+		n.log.Warn("--open has no effect: the mesh was created without it; to change that, use flotilla settings set open")
 	}
-	if !n.auth.Open() && n.certs == nil && port.IsReachableFromNetwork(n.publicLn.Addr()) {
+	if isClosed && port.IsReachableFromNetwork(n.publicLn.Addr()) {
+		n.log.Info("until there are accounts, other machines get only what anonymous.pull lists: " +
+			"run flotilla user add NAME --admin, or flotilla settings set open to let everyone push and delete")
+	}
+	if n.auth.HasAccounts() && n.certs == nil && port.IsReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port accepts passwords over plain HTTP: set --tls-cert and --tls-key, or let only a TLS proxy reach it",
 			"listen", n.publicLn.Addr().String())
 	}

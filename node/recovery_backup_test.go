@@ -159,7 +159,7 @@ func TestRestoreThatOpens(t *testing.T) {
 		from.push(0, "app", "v1", newImage(100))
 		from.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("settings: {keepDeleted: 7d}")...)
 		archive := from.backup(0, "?blobs")
-		if _, _, err := to.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
+		if _, _, err := to.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", true); err != nil {
 			t.Fatal(err)
 		}
 		var got admin.Restored

@@ -80,7 +80,7 @@ func TestTimingsAndBackup(t *testing.T) {
 		if at < float64(before.Unix()) {
 			t.Fatalf("the last backup was at %v", at)
 		}
-		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
+		if _, _, err := c.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", true); err != nil {
 			t.Fatal(err)
 		}
 		c.do(0, http.StatusUnauthorized, http.MethodGet, "/v2/", nil)
@@ -138,7 +138,7 @@ func TestMetricsHideSyncNames(t *testing.T) {
 		c.sync(0, admin.Sync{Repo: upstream.Host + "/payroll"})
 		c.synced(0, upstream.Host+"/payroll")
 		for _, name := range []string{"root", "ann"} {
-			c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"kind":"user","name":"`+name+`","password":"long enough"}`)...)
+			c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"kind":"user","name":"`+name+`","password":"long enough","admin":`+fmt.Sprint(name == "root")+`}`)...)
 		}
 		basic := func(login string) string { return "Basic " + base64.StdEncoding.EncodeToString([]byte(login)) }
 		for authorization, seesNames := range map[string]bool{

@@ -35,7 +35,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		Mirror:         mirroredBlobs{n},
 		Bucket:         n.bucket,
 		TakeOverBucket: n.bucket.TakeOver,
-		IsOpen:         func() bool { return n.auth.Open() },
+		IsOpen:         func() bool { return !n.auth.HasAccounts() },
 		CountSites:     n.fleet.CountSites,
 		AfterRestore:   n.adoptRestoredSecrets,
 		UnusedTTL:      n.catalog.LinkAge(),

@@ -68,7 +68,7 @@ func (n *Node) findFault() fitness.Fault {
 		return fitness.Fault{Grade: fitness.Unready}
 	case certificate != nil && (n.certs.Chain().HasExpired(now) || now.Before(certificate.NotBefore)):
 		return fitness.Fault{Grade: fitness.Unusable, Reason: "this node's certificate is not valid now"}
-	case time.Duration(n.clockAhead.Load()).Abs() > tokenLeeway && !n.auth.Open():
+	case time.Duration(n.clockAhead.Load()).Abs() > tokenLeeway && n.auth.HasAccounts():
 		return fitness.Fault{Grade: fitness.Unusable, Reason: "this node's clock is wrong, so logins fail"}
 	case isOutOfDescriptors():
 		return fitness.Fault{Grade: fitness.Unusable, Reason: "this node has no file descriptor left"}

@@ -138,7 +138,7 @@ func (n *Node) SyncStatus(ctx context.Context) (admin.SyncsStatus, error) {
 
 // anonymousPullPatterns returns the patterns of the repositories that clients without a login may pull.
 func (n *Node) anonymousPullPatterns() []string {
-	if n.auth.Open() {
+	if !n.auth.HasAccounts() {
 		return []string{"**"}
 	}
 	policy, _, _ := n.auth.Document() // a policy that cannot be read allows nothing

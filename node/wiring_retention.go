@@ -188,6 +188,7 @@ func (n *Node) describeCluster(c metadata.Cluster) admin.ClusterStatus {
 	s := admin.ClusterStatus{
 		ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter,
 		KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone,
+		Open: n.auth.Openness() != auth.Closed,
 	}
 	protection, err := n.protection.Load()
 	if err == nil {

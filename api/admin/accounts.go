@@ -92,7 +92,6 @@ type NewSecret struct {
 }
 
 // MadeAccount is the response to creating an account, replacing its secret or changing its role.
-// The first account of a mesh usually becomes an administrator; Account.Admin reports that.
 type MadeAccount struct {
 	Account    Account `json:"account,omitzero"`
 	Secret     string  `json:"secret,omitempty"` // a robot's secret, which is never shown again

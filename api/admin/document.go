@@ -29,6 +29,8 @@ type MeshSettings struct {
 	Survive      string `json:"survive" yaml:"survive"`           // SurviveNode or SurviveZone
 	MainZone     string `json:"mainZone" yaml:"mainZone"`         // zone that holds the leader; empty for none
 	KeepUntagged string `json:"keepUntagged" yaml:"keepUntagged"` // retention of untagged manifests: a duration, or "forever"
+	// Open lets every client pull, push and delete while the mesh has no accounts.
+	Open bool `json:"open,omitempty" yaml:"open,omitempty"`
 	// KeepDeleted, a duration, is how long the deletion of an image can be undone. An export omits the default.
 	KeepDeleted string `json:"keepDeleted,omitempty" yaml:"keepDeleted,omitempty"`
 	// KeepReleases limits the earlier good releases that stay for recalls. The default depends on the pin.

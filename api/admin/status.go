@@ -63,6 +63,8 @@ type ClusterStatus struct {
 	Epoch       string `json:"epoch"` // metadata.Epoch, formatted for display
 	Replicas    int    `json:"replicas"`
 	AllowSparse bool   `json:"allowSparse"`
+	// Open says that the node has no accounts, and lets every client pull, push and delete.
+	Open bool `json:"open,omitempty"`
 	// UntaggedAfter is how long an untagged manifest is kept. Zero means forever.
 	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
 	// KeepDeleted is how long the deletion of an image can be undone. It is zero if the node cannot read it.

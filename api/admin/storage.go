@@ -48,7 +48,7 @@ type Restored struct {
 	Blobs int   `json:"blobs"`
 	Bytes int64 `json:"bytes"` // total size of the blobs
 	// Opened reports that the backup had settings but no accounts, so the restore removed
-	// the accounts of the mesh. Every client may now do everything.
+	// the accounts of the mesh. The setting open decides whom it now serves.
 	Opened bool `json:"opened,omitempty"`
 	// Damaged counts the blobs that a best-effort restore skipped because of a wrong digest.
 	Damaged int `json:"damaged,omitempty"`

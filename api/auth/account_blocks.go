@@ -209,7 +209,7 @@ func (a *Authority) reviewBlock(p *settings.Plan, s *snapshot, name string, allo
 	isName := func(other string) bool { return toLowerASCII(other) == name }
 	switch {
 	case a.hasNoAccounts(s):
-		p.Warnf("the mesh has no accounts, so anyone may do everything without a name; add an administrator with flotilla user add")
+		p.Warnf("the mesh has no accounts, so its clients have no names to block; add an administrator with flotilla user add NAME --admin")
 	case !strings.HasPrefix(name, externalPrefix) && !slices.ContainsFunc(a.listAccountNames(s), isName):
 		p.Warnf("this node knows no account %s; check the spelling, unless it is the name of a client certificate, a subject of the token server or a future account", name)
 	}

@@ -136,9 +136,8 @@ func (a *Authority) Accounts() ([]admin.Account, error) {
 	return all, nil
 }
 
-// AddUser creates an account for a person. The first account of a mesh becomes an administrator, unless
-// login.admins names some. It returns ErrConflict if the name is taken, and ErrUnsupported for an invalid name
-// or password. everywhere reports whether every live node has applied the change.
+// AddUser creates an account for a person. It returns ErrConflict if the name is taken, and ErrUnsupported for an
+// invalid name or password. everywhere reports whether every live node has applied the change.
 func (a *Authority) AddUser(ctx context.Context, actor, name, password string, isAdmin bool) (acc admin.Account, everywhere bool, err error) {
 	if err := checkNewPassword(password); err != nil {
 		return admin.Account{}, false, err
@@ -178,15 +177,15 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 	}
 	rec.Made = a.now().UTC().Truncate(time.Second)
 	rec.Expires = rec.Expires.UTC()
-	wantAdmin, isBlocked := rec.Admin, false
+	isBlocked := false
 	result, err := a.updatePlan(ctx, actor, func(p *settings.Plan, s *snapshot) error {
 		if s.accounts[name] != nil {
 			return oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
-		if TeamOfRobot(name) == "" {
-			rec.Admin = wantAdmin || (len(s.accounts) == 0 && !s.hasAdminGroups())
-		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
-			return err
+		if TeamOfRobot(name) != "" {
+			if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
+				return err
+			}
 		}
 		isBlocked = s.isBlocked(name)
 		return stageAccount(p, name, nil, s.rosterRevision, rec)
@@ -336,7 +335,7 @@ func (s *snapshot) hasOtherAdmin(name string, now time.Time) bool {
 
 // RemoveAccount removes an account of the mesh, which invalidates its password and tokens, and the client
 // certificates and htpasswd lines of its name. It returns ErrNotFound if there is no such account. Removing
-// the last account opens a mesh without external logins to every client, so it then returns ErrConflict
+// the last account ends all logins of a mesh without external ones, so it then returns ErrConflict
 // unless last is set.
 func (a *Authority) RemoveAccount(ctx context.Context, actor, name string, last bool) (everywhere bool, err error) {
 	done, err := a.removeAccount(ctx, actor, name, last)
@@ -349,7 +348,7 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 			return oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
 		if len(s.accounts) == 1 && !s.hasExternalLogin() && !last {
-			return oci.ErrConflict.Because("%s is the last account: without accounts, anyone may do everything", name)
+			return oci.ErrConflict.Because("%s is the last account: %s", name, withoutAccounts)
 		}
 		if TeamOfRobot(name) == "" { // a team's robot makes nothing, and the team's administrators may not see other accounts
 			if done.Handover, err = a.findHandover(s, name); err != nil {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -164,9 +165,9 @@ func TestRobotsThatEndSoon(t *testing.T) {
 	}
 }
 
-// TestFirstAndLastAccountAreOne has all nodes add accounts to an empty mesh at
-// once, and remove them again: exactly one is the first, and one stays.
-func TestFirstAndLastAccountAreOne(t *testing.T) {
+// TestOneOfTheLastAccountsStays has all nodes add accounts to an empty mesh at
+// once, and remove them again: none becomes an administrator, and one stays.
+func TestOneOfTheLastAccountsStays(t *testing.T) {
 	m, c := newAgreed(), morning()
 	names := []string{"a", "b", "c", "d", "e", "f"}
 	nodes := make([]*node, len(names))
@@ -196,14 +197,8 @@ func TestFirstAndLastAccountAreOne(t *testing.T) {
 		wantErr(t, "add "+names[i], err, nil)
 		admins[i] = acc.Admin
 	})
-	found := 0
-	for _, admin := range admins {
-		if admin {
-			found++
-		}
-	}
-	if found != 1 {
-		t.Errorf("%d of them are the first account", found)
+	if slices.Contains(admins, true) {
+		t.Errorf("the accounts are administrators: %v, want none", admins)
 	}
 	left := make([]bool, len(names))
 	atOnce(func(i int) {
@@ -211,10 +206,10 @@ func TestFirstAndLastAccountAreOne(t *testing.T) {
 		left[i] = errors.Is(err, oci.ErrConflict)
 	})
 	all, err := nodes[0].Accounts()
-	if err != nil || len(all) != 1 || nodes[0].Open() {
+	if err != nil || len(all) != 1 || !nodes[0].HasAccounts() {
 		t.Fatalf("after all were removed there are %+v, %v", all, err)
 	}
-	if _, err := nodes[1].RemoveAccount(ctxOf(t), "test", all[0].Name, true); err != nil || !nodes[0].Open() {
+	if _, err := nodes[1].RemoveAccount(ctxOf(t), "test", all[0].Name, true); err != nil || nodes[0].HasAccounts() {
 		t.Errorf("the last one, said so: %v", err)
 	}
 }
@@ -267,7 +262,7 @@ func TestWhatIsNotUnderstoodOpensNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, newAgreed(), morning(), nil)
 			if row.key != "auth/account/eve" && row.key != "auth/account/Eve" {
-				if _, _, err := n.AddUser(ctxOf(t), "test", "root", rootPassword, false); err != nil {
+				if _, _, err := n.AddUser(ctxOf(t), "test", "root", rootPassword, true); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -277,7 +272,7 @@ func TestWhatIsNotUnderstoodOpensNothing(t *testing.T) {
 					wantErr(t, act.String(), errAny(n.may(r, "team-a/x", act)), oci.ErrUnauthorized)
 				}
 			}
-			if strings.HasPrefix(row.key, "auth/account") && n.Open() {
+			if strings.HasPrefix(row.key, "auth/account") && !n.HasAccounts() {
 				t.Error("open although somebody has an account")
 			}
 			if row.key == "auth/policy" {
@@ -302,7 +297,7 @@ func TestWhatIsNotUnderstoodOpensNothing(t *testing.T) {
 func TestClientCertificates(t *testing.T) {
 	m, c := newAgreed(), morning()
 	n := newNode(t, m, c, func(cfg *auth.Config) { cfg.Certificates = true })
-	if n.Open() {
+	if !n.HasAccounts() {
 		t.Error("open although certificates are accounts")
 	}
 	furnish(t, n)

@@ -52,29 +52,6 @@ func TestWhoMayDoWhat(t *testing.T) {
 	}
 }
 
-func TestOpenUntilSomebodyHasAnAccount(t *testing.T) {
-	n := newNode(t, newAgreed(), morning(), nil)
-	for _, r := range []*http.Request{show("GET", "/v2/", nil), basic("old", "password"), bearer("of another mesh")} {
-		wantErr(t, "push while nobody has an account", n.may(r, "x", auth.Push), nil)
-		wantErr(t, "the mesh while nobody has an account", n.may(r, "", auth.Admin), oci.ErrUnauthorized)
-	}
-	if !n.Open() {
-		t.Error("not open")
-	}
-	acc, _, err := n.AddUser(ctxOf(t), "test", "root", rootPassword, false)
-	if err != nil || !acc.Admin {
-		t.Fatalf("the first account: %+v, %v", acc, err)
-	}
-	if n.Open() {
-		t.Error("open although there is an account")
-	}
-	wantErr(t, "nobody's push", n.may(show("GET", "/v2/", nil), "x", auth.Push), oci.ErrUnauthorized)
-	wantErr(t, "the first account's push", n.may(basic("root", rootPassword), "x", auth.Push), nil)
-	if acc, _, err := n.AddUser(ctxOf(t), "test", "ann", annPassword, false); err != nil || acc.Admin {
-		t.Errorf("the second account: %+v, %v", acc, err)
-	}
-}
-
 func TestTokensOfDockersFlow(t *testing.T) {
 	n := house(t)
 	login, err := n.get(t, "ann", annPassword, url.Values{

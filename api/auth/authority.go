@@ -38,6 +38,8 @@ type Config struct {
 	// Mesh returns the ID of the mesh, to which tokens are bound. It returns "" until this node's
 	// settings belong to a mesh; no tokens are issued or accepted until then.
 	Mesh func() string
+	// Node is the name of this node.
+	Node string
 	// Htpasswd is the optional path of a file with accounts for this node only. Another node accepts
 	// their tokens if its own file has the same line.
 	Htpasswd string
@@ -88,6 +90,7 @@ type Config struct {
 type Authority struct {
 	settings           settings.Store
 	meshID             func() string
+	nodeName           string
 	acceptsClientCerts bool
 	publicURL          string
 	trustedProxies     []netip.Prefix
@@ -163,7 +166,7 @@ func New(cfg Config) (*Authority, error) {
 		return nil, err
 	}
 	a := &Authority{
-		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
+		settings: cfg.Settings, meshID: cfg.Mesh, nodeName: cfg.Node, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
 		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin,
 		takenOverName: cfg.TakenOverName, newResolver: cfg.PatternResolver, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		unknownKeySyncs: rate.NewLimiter(10, 20),
@@ -248,6 +251,8 @@ type snapshot struct {
 
 	login *loginSettings // nil without single sign-on
 
+	openness Openness // Closed in the snapshots of a plan
+
 	// These are empty until loadWithdrawals.
 	blocks          map[string]blockRecord // by name in lower case
 	blockRevision   uint64                 // the highest among the blocks
@@ -269,6 +274,9 @@ func (a *Authority) currentSnapshot() (*snapshot, error) {
 		}
 		if err := s.loadWithdrawals(a.settings); err != nil {
 			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read blocked names: %w", err))
+		}
+		if s.openness, err = LoadOpenness(a.settings, a.nodeName); err != nil {
+			return nil, oci.ErrUnavailable.Wrap(fmt.Errorf("read the setting open: %w", err))
 		}
 		return s, nil
 	})
@@ -333,17 +341,4 @@ func (a *Authority) Notes() (lines []string) {
 		lines = append(lines, fmt.Sprintf("robot accounts that expire within days or have expired: %d; flotilla robot list shows them, flotilla robot rotate renews them", ending))
 	}
 	return lines
-}
-
-// Open reports whether there are no accounts yet, in which case every client may do everything
-// except use the admin API. It returns false if the settings cannot be read.
-func (a *Authority) Open() bool {
-	s, err := a.currentSnapshot()
-	return err == nil && a.hasNoAccounts(s)
-}
-
-// hasNoAccounts reports whether the mesh has no accounts, trusted issuers, single sign-on or token server,
-// and this node accepts neither an htpasswd file nor client certificates.
-func (a *Authority) hasNoAccounts(s *snapshot) bool {
-	return len(s.accounts) == 0 && !s.hasExternalLogin() && a.htpasswd == nil && !a.acceptsClientCerts
 }

@@ -10,6 +10,7 @@
 //	authority.go            the Authority and its snapshot of the settings
 //	initial_sync.go         syncing the settings before a newly started node authorizes requests
 //	principal.go            Identify and Allow
+//	open.go                 whom a mesh without accounts serves
 //	login_cache.go          the Authorization headers that have been verified
 //
 //	accounts.go             users and robots of the mesh
@@ -86,7 +87,8 @@
 // newer version, grants nothing.
 //
 // While there are no accounts (none in the mesh, no htpasswd file, no CA for client certificates, and
-// no trusted issuer, single sign-on or token server), anyone may do everything except use the admin API.
+// no trusted issuer, single sign-on or token server), clients on the node's own machine may do everything
+// except use the admin API. Others may do so only if the setting open is true.
 //
 // # Extending it
 //

@@ -196,7 +196,7 @@ func (l accountList[T]) Describe(entry T) (id, line string) {
 	return spec.name, line
 }
 
-// Put implements settings.Kind. Unlike AddUser, it never makes the first account an administrator.
+// Put implements settings.Kind.
 func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) error {
 	spec := l.toSpec(entry)
 	now := l.authority.now()

@@ -10,6 +10,9 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
+// withoutAccounts explains why the last way to log in is not removed in passing.
+const withoutAccounts = "without accounts nobody can log in, and the access policy no longer restricts local clients, or any if the mesh is open"
+
 const noAdministratorWarning = "no account is an administrator, so only holders of the mesh's secret can manage the mesh; to change that, set admin: true for an account"
 
 // snapshotsBeforeAndAfter returns this package's settings before and after a plan.
@@ -32,7 +35,8 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 	case err != nil:
 		return err
 	case len(before.accounts) > 0 && len(after.accounts) == 0 && !after.hasExternalLogin():
-		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove NAME --yes")
+		return oci.ErrConflict.Because("the document removes the last account: %s; "+
+			"if you want that, use flotilla user remove NAME --yes", withoutAccounts)
 	case len(before.accounts)+len(after.accounts) == 0, a.hasAdministrator(after):
 	case a.hasAdministrator(before):
 		return oci.ErrConflict.Because("the document leaves no administrator who can log in; set admin: true for an account")

@@ -124,7 +124,7 @@ func TestRemovalOfATeamsRobotRevealsNoOtherAccount(t *testing.T) {
 
 func TestWarningsOfABlock(t *testing.T) {
 	open := newNode(t, newAgreed(), morning(), nil)
-	wantWarnings(t, "a block in an open mesh", open.block(t, "eve").Warnings, "anyone may do everything")
+	wantWarnings(t, "a block in an open mesh", open.block(t, "eve").Warnings, "no names to block")
 
 	n := house(t)
 	wantWarnings(t, "a subject of the token server", n.block(t, "token:eve").Warnings)

@@ -90,7 +90,7 @@ func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.A
 		}
 		robots := s.listRobotsOf(name)
 		if len(robots) > 0 && len(robots) == len(s.accounts) && !s.hasExternalLogin() {
-			return oci.ErrConflict.Because("the robots of %s are the last accounts, and without accounts anyone may do everything; add another account first", name)
+			return oci.ErrConflict.Because("the robots of %s are the last accounts: %s; add another account first", name, withoutAccounts)
 		}
 		removed = append([]string{"team: " + name}, Document{Rules: t.record.Rules}.linesForDiff()...)
 		for _, robot := range robots {

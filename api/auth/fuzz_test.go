@@ -90,7 +90,7 @@ func FuzzToken(f *testing.F) {
 // again, as YAML and as the setting, and gives nobody more than to pull.
 func FuzzDocument(f *testing.F) {
 	n := newNode(f, newAgreed(), morning(), nil)
-	if _, _, err := n.AddUser(ctxOf(f), "test", "root", rootPassword, false); err != nil {
+	if _, _, err := n.AddUser(ctxOf(f), "test", "root", rootPassword, true); err != nil {
 		f.Fatal(err)
 	}
 	for _, seed := range []string{
@@ -134,7 +134,7 @@ func FuzzDocument(f *testing.F) {
 // and what is not understood allows nothing.
 func FuzzPolicySetting(f *testing.F) {
 	n := newNode(f, newAgreed(), morning(), nil)
-	if _, _, err := n.AddUser(ctxOf(f), "test", "root", rootPassword, false); err != nil {
+	if _, _, err := n.AddUser(ctxOf(f), "test", "root", rootPassword, true); err != nil {
 		f.Fatal(err)
 	}
 	for _, seed := range []string{

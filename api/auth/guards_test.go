@@ -68,7 +68,7 @@ func TestEveryCheckFailsWithoutTheSettings(t *testing.T) {
 	} {
 		wantErr(t, name, err, oci.ErrUnavailable)
 	}
-	if n.Open() || n.IsPublic("app") || n.MayPushAnywhere(auth.Principal{}) || !n.Immutable("app", "v1") || !n.HasImmutable("app") {
+	if !n.HasAccounts() || n.IsPublic("app") || n.MayPushAnywhere(auth.Principal{}) || !n.Immutable("app", "v1") || !n.HasImmutable("app") {
 		t.Error("a node that cannot read its settings must call nothing open or public, and every tag immutable")
 	}
 }

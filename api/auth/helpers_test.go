@@ -227,7 +227,7 @@ func houseWithJWTs(t testing.TB) *node {
 func furnish(t testing.TB, n *node) {
 	t.Helper()
 	for _, user := range [][2]string{{"root", rootPassword}, {"ann", annPassword}, {"bob", bobPassword}} {
-		if _, _, err := n.AddUser(ctxOf(t), "test", user[0], user[1], false); err != nil {
+		if _, _, err := n.AddUser(ctxOf(t), "test", user[0], user[1], user[0] == "root"); err != nil {
 			t.Fatal(err)
 		}
 	}

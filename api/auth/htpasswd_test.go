@@ -64,7 +64,7 @@ func (f *file) pull(name, password string) error {
 func TestHtpasswd(t *testing.T) {
 	sam, tim := line(t, "sam", "sam's password", 5), line(t, "tim", "tim's password", 4)
 	f := withFile(t, "# people\r\n\r\n"+sam)
-	if f.Open() {
+	if !f.HasAccounts() {
 		t.Error("open although there is a file of accounts")
 	}
 	wantErr(t, "sam", f.pull("sam", "sam's password"), nil)
@@ -73,7 +73,7 @@ func TestHtpasswd(t *testing.T) {
 	other := newNode(t, f.agreed, f.clock, func(cfg *auth.Config) { cfg.Htpasswd = f.path })
 	wantErr(t, "sam's token at a node with the same file", other.may(bearer(token), "shared/x", auth.Pull), nil)
 	without := newNode(t, f.agreed, f.clock, nil)
-	if _, _, err := without.AddUser(ctxOf(t), "test", "root", rootPassword, false); err != nil {
+	if _, _, err := without.AddUser(ctxOf(t), "test", "root", rootPassword, true); err != nil {
 		t.Fatal(err)
 	}
 	wantErr(t, "sam's token at a node without", without.may(bearer(token), "shared/x", auth.Pull), oci.ErrUnauthorized)
@@ -89,7 +89,7 @@ func TestHtpasswd(t *testing.T) {
 	wantErr(t, "the file's tim beside the mesh's", f.pull("tim", "tim's password"), oci.ErrUnauthorized)
 	wantErr(t, "the mesh's tim", f.pull("tim", "the mesh's tim"), nil)
 	f.write(t, "")
-	if f.Open() {
+	if !f.HasAccounts() {
 		t.Error("open although there is a file, if an empty one")
 	}
 }

@@ -131,6 +131,7 @@ func parseForwardedHeaders(h http.Header) (f forwardedInfo) {
 	}
 	first("Via")
 	first("X-Forwarded-For")
+	first("X-Real-Ip")
 	f.isHTTPS = strings.EqualFold(first("X-Forwarded-Proto"), "https")
 	f.host, f.port = first("X-Forwarded-Host"), first("X-Forwarded-Port")
 	for pair := range strings.SplitSeq(first("Forwarded"), ";") {

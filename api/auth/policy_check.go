@@ -54,8 +54,8 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) admin.ActionDecision {
 	acc, exists := a.lookupAccount(s, name)
 	switch {
-	case a.hasNoAccounts(s):
-		return admin.ActionDecision{Allowed: true, Reason: "the mesh has no accounts, so every client may do everything"}
+	case a.isOpenTo(s, Principal{}):
+		return admin.ActionDecision{Allowed: true, Reason: "the mesh is open and has no accounts, so every client may do everything"}
 	case name == anonymousName:
 		name = ""
 	case s.isShutOut(name, acc) && (exists || a.acceptsClientCerts || s.isBlocked(name)):

@@ -49,6 +49,7 @@ type Principal struct {
 	name          string         // empty for an anonymous client
 	generation    string         // the account's generation when the credentials were checked
 	byCertificate bool           // authenticated by a client certificate
+	isLocal       bool           // a client on this node's machine, in a mesh without accounts
 	token         *verifiedToken // the mesh's access token; nil if none was used
 
 	external *externalToken // set for a token of the external token server; name is then no account's
@@ -87,9 +88,13 @@ const maxBasicCredentialsLength = 12 << 10
 // In a mesh without accounts, every client is anonymous.
 func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	s, err := a.currentSnapshot()
-	if err != nil || a.hasNoAccounts(s) {
+	if err != nil {
 		return Principal{}, err
 	}
+	if a.hasNoAccounts(s) {
+		return identifyWithoutAccounts(r), nil
+	}
+
 	values := r.Header.Values("Authorization")
 	if len(values) > 1 {
 		return Principal{}, oci.ErrUnauthorized.Because("the request has more than one Authorization header")
@@ -244,7 +249,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	if err != nil {
 		return err
 	}
-	if p.external == nil && a.hasNoAccounts(s) && repositoryActions.includes(act) {
+	if a.isOpenTo(s, p) && repositoryActions.includes(act) {
 		return nil
 	}
 	isAdmin, err := a.revalidatePrincipal(s, p)
@@ -255,6 +260,9 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 		return p.external.allow(s, repo, act)
 	}
 	if !a.allowedActionsCached(s, p, isAdmin, repo).includes(act) {
+		if p.Anonymous() && a.hasNoAccounts(s) && repositoryActions.includes(act) {
+			return ErrNotOpen
+		}
 		if p.Anonymous() {
 			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
@@ -281,19 +289,24 @@ func (a *Authority) IsPublic(repo string) bool {
 	if err != nil {
 		return false
 	}
-	return a.hasNoAccounts(s) || (len(s.policy.anonymous) > 0 && matchAny(s.policy.anonymous, oci.Components(repo)))
+	return a.isOpenTo(s, Principal{}) || (len(s.policy.anonymous) > 0 && matchAny(s.policy.anonymous, oci.Components(repo)))
 }
 
 // Enter returns nil if p may access /v2/, where clients find out whether they must log in. That
-// requires an account or a token, which may be an anonymous one.
+// requires an account or a token, which may be an anonymous one. Without accounts nobody can log in, so
+// a client enters if it may do anything at all.
 func (a *Authority) Enter(p Principal) error {
 	s, err := a.currentSnapshot()
-	if err != nil || a.hasNoAccounts(s) {
+	if err != nil || a.isOpenTo(s, p) {
 		return err
 	}
-	if p.Anonymous() && p.token == nil {
-		return oci.ErrUnauthorized
+	if a.hasNoAccounts(s) && len(s.policy.anonymous) > 0 {
+		return nil
 	}
+	if p.Anonymous() && p.token == nil {
+		return a.refuseAnonymous(s, oci.ErrUnauthorized)
+	}
+
 	_, err = a.revalidatePrincipal(s, p)
 	return err
 }
@@ -306,7 +319,7 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 	if err != nil {
 		return nil, err
 	}
-	if p.external == nil && a.hasNoAccounts(s) {
+	if a.isOpenTo(s, p) {
 		return func(string) bool { return true }, nil
 	}
 	isAdmin, err := a.revalidatePrincipal(s, p)
@@ -320,7 +333,8 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 		return nil, oci.ErrUnauthorized.Because("the token does not cover the repository list").Wrap(errInsufficientScope)
 	}
 	if p.Anonymous() && len(s.policy.anonymous) == 0 {
-		return nil, oci.ErrUnauthorized.Because("the repository list needs an account").Wrap(errInsufficientScope)
+		refusal := oci.ErrUnauthorized.Because("the repository list needs an account").Wrap(errInsufficientScope)
+		return nil, a.refuseAnonymous(s, refusal)
 	}
 	policy := s.policy.filterRulesFor(p.name)
 	return func(repo string) bool { return a.allowedActions(policy, p, isAdmin, repo).includes(List) }, nil

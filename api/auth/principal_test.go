@@ -31,7 +31,7 @@ func TestUnreadableSettingsAllowNothing(t *testing.T) {
 		for _, err := range []error{identifyErr, catalogErr, n.Enter(auth.Principal{}), n.Allow(auth.Principal{}, "app", auth.Pull)} {
 			wantErr(t, prefix, err, oci.ErrUnavailable)
 		}
-		if n.Open() || n.IsPublic("app") || !n.Immutable("app", "v1") || !n.HasImmutable("app") {
+		if !n.HasAccounts() || n.IsPublic("app") || !n.Immutable("app", "v1") || !n.HasImmutable("app") {
 			t.Errorf("without %s, the repository is open or mutable", prefix)
 		}
 	}

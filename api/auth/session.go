@@ -68,7 +68,7 @@ func HasSessionCookie(r *http.Request) bool {
 // pages, because browsers attach cookies automatically.
 func (a *Authority) SessionOf(r *http.Request) (Principal, error) {
 	c, err := r.Cookie(sessionCookieName)
-	if errors.Is(err, http.ErrNoCookie) || a.Open() {
+	if errors.Is(err, http.ErrNoCookie) || !a.HasAccounts() {
 		return a.Identify(r)
 	}
 	p, _, err := a.verifySession(r.Context(), c.Value)

@@ -790,8 +790,8 @@ func TestUnreadableLoginSectionKeepsMeshClosed(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		m := newSSOMesh(t)
 		m.store.put("auth/login", `{"issuer":"https://id.example","newer":true}`)
-		if m.first.Open() || len(m.first.SSOWarnings()) != 1 {
-			t.Errorf("open %t, warnings %q", m.first.Open(), m.first.SSOWarnings())
+		if !m.first.HasAccounts() || len(m.first.SSOWarnings()) != 1 {
+			t.Errorf("open %t, warnings %q", !m.first.HasAccounts(), m.first.SSOWarnings())
 		}
 		m.mustApply(m.section(""))
 		m.logIn(nil)

@@ -199,7 +199,7 @@ func (a *Authority) listTeamWarnings() (lines []string) {
 		return nil
 	}
 	if a.hasNoAccounts(s) {
-		lines = append(lines, "there are teams but no accounts, so anyone may do everything in their folders; add an administrator with flotilla user add")
+		lines = append(lines, "there are teams but no accounts, so their rules have no effect; add an administrator with flotilla user add NAME --admin")
 	}
 	return append(lines, s.listUnreadableTeamWarnings()...)
 }

@@ -124,7 +124,8 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request, resol
 		return req, err
 	}
 	req.requested = req.requested.withResolvedNames(resolve, form.Get("service"))
-	if a.Open() { // without accounts every client is anonymous, as in Identify
+	if !a.HasAccounts() {
+		req.principal = identifyWithoutAccounts(r)
 		return req, nil
 	}
 	switch form.Get("grant_type") {
@@ -216,8 +217,8 @@ func (a *Authority) issueTokens(r *http.Request, req tokenRequest) (tokenRespons
 		return tokenResponse{}, err
 	}
 	p := req.principal
-	if p.Anonymous() && !a.hasNoAccounts(s) && len(s.policy.anonymous) == 0 {
-		return tokenResponse{}, oci.ErrUnauthorized
+	if p.Anonymous() && !a.isOpenTo(s, p) && len(s.policy.anonymous) == 0 {
+		return tokenResponse{}, a.refuseAnonymous(s, oci.ErrUnauthorized)
 	}
 	isAdmin, err := a.revalidatePrincipal(s, p)
 	if err != nil {
@@ -252,7 +253,7 @@ func (a *Authority) issueTokens(r *http.Request, req tokenRequest) (tokenRespons
 func (a *Authority) restrictGrantToPolicy(s *snapshot, p Principal, isAdmin bool, requested grant) grant {
 	out := grant{repositories: map[string]Action{}, coversCatalog: requested.coversCatalog}
 	for repo, act := range requested.repositories {
-		if !a.hasNoAccounts(s) {
+		if !a.isOpenTo(s, p) {
 			act &= a.allowedActions(s.policy, p, isAdmin, repo)
 		}
 		if act != 0 {

@@ -283,7 +283,7 @@ func (s tokenServerSection) verify(p *settings.Plan) error {
 	case err != nil:
 		return err
 	case before.tokenServer != nil && a.hasNoAccounts(after):
-		return oci.ErrConflict.Because("without the token server and without accounts, anyone may do everything; add an account first")
+		return oci.ErrConflict.Because("the token server is the last way to log in: %s; add an account first", withoutAccounts)
 	case after.tokenServer == nil:
 		return nil
 	}

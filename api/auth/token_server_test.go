@@ -467,8 +467,8 @@ func TestMeshWithTokenServerIsNeverOpen(t *testing.T) {
 	n.put("auth/token-server", `{"fieldOfNewerVersion": true}`)
 	wantErr(t, "no token", n.may(anonymous, "team-a/app", auth.Pull), oci.ErrUnauthorized)
 	wantErr(t, "a token", n.may(bearer(s.sign(pullClaims(nil))), "team-a/app", auth.Pull), oci.ErrUnavailable)
-	if challenge := n.Challenge(anonymous, oci.ErrUnauthorized); n.Open() || len(n.TokenServerWarnings()) != 1 || strings.Contains(challenge, "realm") {
-		t.Errorf("with an unreadable section: open %t, warnings %q, challenge %s", n.Open(), n.TokenServerWarnings(), challenge)
+	if challenge := n.Challenge(anonymous, oci.ErrUnauthorized); !n.HasAccounts() || len(n.TokenServerWarnings()) != 1 || strings.Contains(challenge, "realm") {
+		t.Errorf("with an unreadable section: open %t, warnings %q, challenge %s", !n.HasAccounts(), n.TokenServerWarnings(), challenge)
 	}
 	n.applyTokenServer(t, "tokenServer: {}\naccounts: [{name: root, admin: true, password: long enough}]")
 }

@@ -563,7 +563,7 @@ func TestMeshWithTrustIsNeverOpen(t *testing.T) {
 		wantErr(t, "a document that opens the mesh", err, oci.ErrConflict)
 		newer := newNode(t, newAgreed(), m.clock, nil)
 		newer.put("auth/trust/entry/x", `{"issuer":"https://ci.example","future":1}`)
-		if m.leader.Open() || newer.Open() {
+		if !m.leader.HasAccounts() || !newer.HasAccounts() {
 			t.Error("the mesh is open")
 		}
 	})

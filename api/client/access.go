@@ -25,7 +25,7 @@ func (c *Client) Accounts(ctx context.Context) (admin.AccountList, error) {
 }
 
 // AddAccount adds a user or a robot. A robot's secret is in the result and cannot be read
-// again. The first account of a mesh usually becomes an administrator, whatever account.Admin says.
+// again.
 func (c *Client) AddAccount(ctx context.Context, account admin.NewAccount) (admin.MadeAccount, error) {
 	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: accountsPath, json: account})
 }

@@ -52,7 +52,7 @@ func startExampleMesh() (server string, stop func()) {
 	}
 	config, stopNode, err := startNode(context.Background(), network.Network{}, dir)
 	if err == nil {
-		_, err = client.New(config).AddAccount(context.Background(), admin.NewAccount{Name: "ann", Kind: admin.UserAccount, Password: password})
+		_, err = client.New(config).AddAccount(context.Background(), admin.NewAccount{Name: "ann", Kind: admin.UserAccount, Password: password, Admin: true})
 	}
 	if err != nil {
 		log.Fatal(err)

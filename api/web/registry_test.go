@@ -202,7 +202,7 @@ func (r *registry) operate(method, path string, body any) reply {
 // addUser adds an account whose password is its name three times.
 func (r *registry) addUser(name string) {
 	r.t.Helper()
-	r.operate(http.MethodPost, "accounts", map[string]any{"name": name, "kind": "user", "password": strings.Repeat(name, 3)})
+	r.operate(http.MethodPost, "accounts", map[string]any{"name": name, "kind": "user", "password": strings.Repeat(name, 3), "admin": name == "root"})
 }
 
 // push stores content under path as the account, "" for none, and returns its digest.

@@ -465,6 +465,7 @@ type Upstream struct {
 // Access is the page of accounts and the access policy.
 type Access struct {
 	Frame
+	IsOpen    bool // there are no accounts, and every client may do everything
 	All       []Account
 	Blocked   []admin.BlockedName
 	Rules     []Rule

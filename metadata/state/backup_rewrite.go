@@ -14,8 +14,8 @@ import (
 // members.
 //
 // If the backup has no settings, the mesh keeps its own: restoring images must not erase the
-// accounts and the access policy. The record of the cluster is the mesh's, with the additions of
-// adoptZoneSettings.
+// accounts and the access policy. Founding settings do not count for that, and are replaced one by one.
+// The record of the cluster is the mesh's, with the additions of adoptZoneSettings.
 type backupRewriter struct {
 	streamWriter
 	backup      *streamDecoder // nil once fully read
@@ -129,6 +129,25 @@ func (r *backupRewriter) writeMeshConfiguration() {
 // nothing. Such names begin with a tilde, so they sort after all others.
 func describesImages(key []byte) bool { return len(key) > 1 && key[0] == keySetting && key[1] == '~' }
 
+// isFoundingSetting reports whether key is that of a setting with which a mesh is created. Such names begin with
+// an exclamation mark, so they sort before all others. Old backups lack them, and must not erase them.
+func isFoundingSetting(key []byte) bool { return len(key) > 1 && key[0] == keySetting && key[1] == '!' }
+
+// writeFoundingSettingsBefore writes the mesh's pending founding settings that sort before key, and discards the
+// one that key replaces.
+func (r *backupRewriter) writeFoundingSettingsBefore(key []byte) {
+	for len(r.meshRecords) > 0 && isFoundingSetting(r.meshRecords[0].key) {
+		order := bytes.Compare(r.meshRecords[0].key, key)
+		if order > 0 {
+			return
+		}
+		if order < 0 {
+			r.writeRecord(r.meshRecords[0].key, r.meshRecords[0].value)
+		}
+		r.meshRecords = r.meshRecords[1:]
+	}
+}
+
 // dropMeshRecords discards the pending mesh records of a kind that the backup replaces. Call
 // writeMeshRecordsBefore first.
 func (r *backupRewriter) dropMeshRecords(kind byte) {
@@ -144,6 +163,10 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 		return nil
 	}
 	r.writeMeshRecordsBefore(int(key[0]))
+	r.writeFoundingSettingsBefore(key)
+	if isFoundingSetting(key) {
+		return r.writeSetting(key, value)
+	}
 	if describesImages(key) {
 		r.writeMeshConfiguration()
 	}

@@ -46,15 +46,22 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
-func TestFactsAboutImagesDoNotReplaceTheConfiguration(t *testing.T) {
+func TestFoundingSettingsAndFactsDoNotReplaceTheConfiguration(t *testing.T) {
 	t.Parallel()
-	for want, inBackup := range map[string][]string{"user/own ~old": {"~old"}, "user/old ~old": {"user/old", "~old"}} {
+	for want, inBackup := range map[string][]string{
+		"!b=own !d=own user/own=own ~own=own":         {},
+		"!b=own !d=own user/own=own ~old=old":         {"~old"},
+		"!b=own !d=own user/old=old ~old=old":         {"user/old", "~old"},
+		"!a=old !b=old !d=own user/own=own ~own=own":  {"!a", "!b"},
+		"!b=own !c=old !d=own !e=old user/old=old":    {"!c", "!e", "user/old"},
+		"!b=own !bb=old !d=old user/own=own ~old=old": {"!bb", "!d", "~old"},
+	} {
 		old, own := newReplica(t), newReplica(t)
 		old.applyInTurn(founderOfLevel(FeatureLevel))
 		for _, key := range inBackup {
-			old.applyInTurn(changes(setTo(key, "x")))
+			old.applyInTurn(changes(setTo(key, "old")))
 		}
-		own.applyInTurn(founderOfLevel(FeatureLevel), changes(setTo("user/own", "x"), setTo("~own", "x")))
+		own.applyInTurn(founderOfLevel(FeatureLevel), changes(setTo("!b", "own"), setTo("!d", "own"), setTo("user/own", "own"), setTo("~own", "own")))
 		stream, err := own.Rewrite(bytes.NewReader(old.stream()), Position{Term: 9, Index: 99})
 		must(t, err)
 		b, err := io.ReadAll(stream)
@@ -64,7 +71,7 @@ func TestFactsAboutImagesDoNotReplaceTheConfiguration(t *testing.T) {
 		must(t, err)
 		var keys []string
 		for _, s := range restored {
-			keys = append(keys, s.Key)
+			keys = append(keys, s.Key+"="+string(s.Value))
 		}
 		if got := strings.Join(keys, " "); got != want {
 			t.Errorf("got %s, want %s", got, want)

@@ -46,7 +46,7 @@ const (
 
 func rankOf(c admin.AuditChange) rank {
 	switch {
-	case c.Key == policyKey && strings.HasPrefix(c.Field, "anonymous"):
+	case c.Key == "!open", c.Key == policyKey && strings.HasPrefix(c.Field, "anonymous"):
 		return rankAnonymous
 	case c.Key == policyKey:
 		return rankPolicy

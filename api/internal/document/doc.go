@@ -8,6 +8,7 @@
 //	mesh_section.go  the section "settings", as far as it is in the cluster record
 //	housekeeping.go  its fields keepDeleted, ignorePullsBy and machineAccounts
 //	recall.go        its field keepReleases
+//	open.go          its field open
 //	schema*.go       the JSON Schema and the checks without a mesh, with one function for each section
 //
 // A new section needs a function in schema_features.go, and a row in describeDocument.

@@ -31,6 +31,9 @@ func (s meshSection) Export(p *settings.Plan) (settings.Content, error) {
 	if err != nil {
 		return settings.Content{}, err
 	}
+	if current, err = addOpen(current, p); err != nil {
+		return settings.Content{}, err
+	}
 	lines := describeMeshSettings(current)
 	return settings.Content{Value: map[string]admin.MeshSettings{"settings": current}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
 }
@@ -54,8 +57,14 @@ func (s meshSection) NewDraft() settings.Draft {
 			if err := s.stageKeepReleases(p, given, src); err != nil {
 				return nil, err
 			}
+			if err := stageOpen(p, given, src); err != nil {
+				return nil, err
+			}
 			staged, err := addKeepReleases(housekeeping.addTo(toMeshSettings(wanted)), p)
 			if err != nil {
+				return nil, err
+			}
+			if staged, err = addOpen(staged, p); err != nil {
 				return nil, err
 			}
 			return describeMeshSettings(staged), s.stageCluster(p, src, current, wanted)
@@ -172,6 +181,9 @@ func describeMeshSettings(m admin.MeshSettings) []string {
 	lines := []string{fmt.Sprint("setting: copies ", m.Copies), "setting: survive " + m.Survive, "setting: keepUntagged " + m.KeepUntagged}
 	if m.MainZone != "" {
 		lines = append(lines, "setting: mainZone "+m.MainZone)
+	}
+	if m.Open {
+		lines = append(lines, "setting: open true")
 	}
 	if m.KeepDeleted != "" {
 		lines = append(lines, "setting: keepDeleted "+m.KeepDeleted)

@@ -173,6 +173,7 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 		"settings.survive":         {Text: "The failure that an acknowledged push must survive: of a node, or of a whole zone.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
 		"settings.mainZone":        {Text: `The preferred zone of the Raft leader; "" for none.`},
 		"settings.keepDeleted":     {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
+		"settings.open":            {Text: "Whether every client may pull, push and delete while the mesh has no accounts."},
 		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag are kept for rollbacks: from 1 to 100."},
 		"settings.ignorePullsBy":   {Text: "Accounts, such as a scanner's, whose pulls do not keep images from expiring."},
 		"settings.machineAccounts": {Text: "Accounts that may report which images Kubernetes nodes run, so that the mesh keeps them. The default is the account machines."},

@@ -64,7 +64,7 @@ type Config struct {
 	Bucket  Bucket
 	// TakeOverBucket replaces Catalog.Restore for an archive with admin.BackupTakeOverEntry.
 	TakeOverBucket func(ctx context.Context, r io.Reader, placed time.Time, req admin.BucketTakeOver) error
-	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.
+	// IsOpen reports whether the mesh has no accounts.
 	IsOpen func() bool
 	// CountSites returns the number of sites that follow the mesh.
 	CountSites func() int

@@ -160,7 +160,7 @@ func (a *Archiver) restoreMetadata(ctx context.Context, load metadataLoader, ent
 	}
 	restored.Opened = !wasOpen && a.cfg.IsOpen()
 	if restored.Opened {
-		a.cfg.Log.Warn("the restored backup held no accounts: every client that reaches the public port can pull, push and delete")
+		a.cfg.Log.Warn("the restored backup held no accounts, so the mesh has none now")
 	}
 	if a.cfg.CountSites != nil {
 		restored.Sites = a.cfg.CountSites()

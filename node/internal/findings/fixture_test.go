@@ -57,7 +57,7 @@ type fixture struct {
 // closedMesh has accounts, of which none may do anything.
 type closedMesh struct{}
 
-func (closedMesh) Open() bool                         { return false }
+func (closedMesh) HasAccounts() bool                  { return true }
 func (closedMesh) Accounts() ([]admin.Account, error) { return nil, nil }
 func (closedMesh) CheckAccess(_, _ string) (admin.AccessCheck, error) {
 	return admin.AccessCheck{}, nil

@@ -47,7 +47,7 @@ func (s *Service) findTrustedManifest() (_ api.ImageID, problem string) {
 		return api.ImageID{}, "the tag of the scan result cannot be read"
 	case tag.Digest == "":
 		return api.ImageID{}, "there is no scan result; run flotilla scan"
-	case tag.By != auth.ActorName(setting.Robot) && !s.cfg.Access.Open():
+	case tag.By != auth.ActorName(setting.Robot) && s.cfg.Access.HasAccounts():
 		return api.ImageID{}, "the scan result is ignored, because another account has set its tag; run flotilla scan as the robot for scanning"
 	default:
 		return api.ImageID{Repository: setting.Repository, Digest: tag.Digest}, ""

@@ -153,7 +153,7 @@ func TestSetting(t *testing.T) {
 
 type openMesh struct{ closedMesh }
 
-func (openMesh) Open() bool { return true }
+func (openMesh) HasAccounts() bool { return false }
 
 func TestAnyonesResultCountsInAMeshWithoutAccounts(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {

@@ -35,7 +35,7 @@ type Fleet interface {
 
 // Access knows the accounts; auth.Authority implements it.
 type Access interface {
-	Open() bool
+	HasAccounts() bool
 	Accounts() ([]admin.Account, error)
 }
 

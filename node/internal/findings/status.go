@@ -85,7 +85,7 @@ func (s *Service) explainUnusable(r *result) string {
 func (s *Service) AccessWarnings() (lines []string) {
 	const consequence = " may pull the scan result, which names all scanned images and their vulnerabilities"
 	setting := s.Scanning()
-	if setting.Robot == "" || s.cfg.Access.Open() {
+	if setting.Robot == "" || !s.cfg.Access.HasAccounts() {
 		return nil
 	}
 	isExposed, accountsErr := s.isExposed.Get(s.cfg.Settings.Version, s.mayOthersPull)

@@ -71,6 +71,7 @@ const (
 	IssuerKeys         Code = "issuer-keys"
 	NodeSSO            Code = "node-sso"
 	SSO                Code = "sso"
+	MeshOpen           Code = "mesh-open"
 	NodeAccounts       Code = "node-accounts"
 	Accounts           Code = "accounts"
 	BlockedNames       Code = "blocked-names"
@@ -214,6 +215,7 @@ var Kinds = []Kind{
 	{Code: IssuerKeys, Severity: warning, Scope: wholeMesh, Summary: "the keys of a trusted issuer cannot be fetched", More: seeStatus},
 	{Code: NodeSSO, Severity: warning, Scope: node, Summary: "single sign-on needs attention", More: seeStatus},
 	{Code: SSO, Severity: warning, Scope: wholeMesh, Summary: "single sign-on needs attention", More: seeStatus},
+	{Code: MeshOpen, Severity: warning, Scope: wholeMesh, Summary: "every client can push and delete", More: seeAccess},
 	{Code: NodeAccounts, Severity: warning, Scope: node, Summary: "some accounts need attention", More: seeAccess},
 	{Code: Accounts, Severity: warning, Scope: wholeMesh, Summary: "some accounts need attention", More: seeAccess},
 	{Code: BlockedNames, Severity: warning, Scope: wholeMesh, Summary: "a member may still accept the login of a blocked or removed account", More: seeAccess},

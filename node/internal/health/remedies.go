@@ -121,6 +121,9 @@ func (k Kind) Remedy() string {
 		return "let the node reach the identity provider, and check the section login; if the provider has changed its subjects, run flotilla user release"
 	case SSO:
 		return "correct the section login of the configuration document, or make room for new accounts with flotilla user remove"
+	case MeshOpen:
+		return "run flotilla user add NAME --admin, or flotilla settings set open false; " +
+			"if the mesh should be open, say so with flotilla settings set open true"
 	case NodeAccounts:
 		return "correct what the message names: the node's --htpasswd file, the keys in the section trust, or a node that needs an upgrade"
 	case Accounts:

@@ -25,12 +25,9 @@ import (
 func UserCommand() *cobra.Command {
 	return accountCommands(admin.UserAccount, "Manage user accounts", `Manage user accounts. Accounts are shared by all nodes.
 
-A mesh without accounts lets anyone do everything. Once it has an account, a client
-may do only what the access policy allows (see flotilla apply). Administrators
-may do everything.
-
-If the mesh has no account yet, flotilla user add creates an administrator even
-without --admin, unless login.admins names groups of administrators.`, userAddCommand(), userRevokeCommand(),
+A mesh without accounts serves only clients on a node's own machine, unless it is open
+(see flotilla settings set). Once it has an account, a client may do only what the access
+policy allows (see flotilla apply). Administrators may do everything; --admin makes one.`, userAddCommand(), userRevokeCommand(),
 		userBlockCommand(), userUnblockCommand(), userReleaseCommand(), cli.PasswordCommand())
 }
 
@@ -40,10 +37,6 @@ func RobotCommand() *cobra.Command {
 		`Manage robot accounts, for CI jobs and other programs. The registry generates a
 robot's secret and shows it once, unless you supply one with --secret-stdin. A robot
 account can have an expiry date.
-
-If the mesh has no account yet, flotilla robot add creates an administrator even
-without --admin, unless login.admins names groups of administrators. So add a user
-before you add a robot that should be limited by the access policy.
 
 A name such as shop+ci is a robot of the team shop, which that team's administrators
 manage too; see flotilla team. A team's robot is never an administrator.`, robotAddCommand(), robotRevokeOldCommand())
@@ -71,11 +64,8 @@ func userAddCommand() *cobra.Command {
 				return err
 			}
 			in := admin.NewAccount{Name: args[0], Kind: admin.UserAccount, Password: password, Admin: isAdmin}
-			return addAccount(c, &r, in, asJSON, func(made admin.MadeAccount) {
+			return addAccount(c, &r, in, asJSON, func(admin.MadeAccount) {
 				fmt.Fprintf(c.OutOrStdout(), "%s was added\n", args[0])
-				if made.Account.Admin && !isAdmin {
-					fmt.Fprintln(c.OutOrStdout(), "This is the first account, so it is an administrator. From now on, other accounts and clients may do only what the access policy allows (see flotilla apply).")
-				}
 			})
 		},
 	}
@@ -387,7 +377,7 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, "never ask, and allow removing your own account or the last one; without accounts, anyone may do everything")
+	confirm.AddFlags(c, "never ask, and allow removing your own account or the last one")
 	return c
 }
 
@@ -456,6 +446,9 @@ func addAccount(c *cobra.Command, r *cli.Remote, in admin.NewAccount, asJSON boo
 	if err != nil {
 		return err
 	}
+	list, _ := r.Client().Accounts(c.Context()) // the account was added, so a failure here is not the command's
+	isFirst := len(list.Accounts) == 1
+
 	err = reportAccountChange(c, asJSON, made, printText)
 	if actor := auth.ActorName(in.Name); actor != in.Name {
 		cli.Warnf(c, "the mesh records its own changes as %s, so the history and the logs call this account %s", in.Name, actor)
@@ -463,28 +456,15 @@ func addAccount(c *cobra.Command, r *cli.Remote, in admin.NewAccount, asJSON boo
 	if made.Account.Blocked {
 		cli.Warnf(c, "the name %s is blocked, so the account cannot log in until you run flotilla user unblock NAME", in.Name)
 	}
-	if made.Account.Admin && !in.Admin {
-		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
+	if isFirst && !in.Admin {
+		cli.Warnf(c, "clients must log in from now on, and %s may do only what the access policy allows; "+
+			"flotilla %s update NAME --admin makes an administrator", in.Name, in.Kind)
 	}
-	if made.Account.Admin { // the first account, which ends anonymous pulls, is always an administrator
-		list, _ := r.Client().Upstreams(c.Context()) // the account was added, so a failure here is not the command's
-		cli.PrintWarnings(c, cli.DescribeUnexpectedLogins(list))
+	if isFirst { // it ends the pulls without a login
+		upstreams, _ := r.Client().Upstreams(c.Context())
+		cli.PrintWarnings(c, cli.DescribeUnexpectedLogins(upstreams))
 	}
 	return err
-}
-
-// warnImplicitAdmin warns that the first account became an administrator without --admin.
-// Scripts rely on that rule and read standard output, so the warning goes to standard error.
-func warnImplicitAdmin(stderr io.Writer, kind admin.AccountKind, name string) {
-	fmt.Fprintf(stderr, `WARNING: %[2]s is the first account of this mesh, so it is an ADMINISTRATOR.
-The access policy does not restrict it: anyone with its %[3]s can pull, push and delete
-every image, and manage accounts. To restrict it, first add another administrator:
-
-  flotilla user add NAME --admin
-  flotilla %[1]s update %[2]s --admin=false
-
-If %[2]s is meant to be an administrator, --admin suppresses this warning.
-`, kind, name, credentialNoun(kind))
 }
 
 // reportAccountChange prints an account that was added or changed. It prints JSON if asJSON is set, and

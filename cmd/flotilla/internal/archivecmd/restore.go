@@ -292,7 +292,7 @@ func (o *restoreOptions) printRestored(c *cobra.Command, out io.Writer, got admi
 			"Sites move and remove no tags until you have checked their desired tags and run %s.\n", cli.Pluralize(got.Sites, "site"), cli.FormatCommand(c, "edge resume '*'"))
 	}
 	if got.Opened {
-		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
+		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now; add one with flotilla user add NAME --admin.")
 	} else {
 		fmt.Fprintln(out, "Accounts, passwords and blocks are those of the backup. Repeat what was blocked, removed or replaced after it was made.")
 		fmt.Fprintln(out, "Sessions and tokens were revoked: the mesh makes new keys for them, and clients log in again.")

@@ -203,7 +203,7 @@ func (r *Remote) verifyLogin(c *cobra.Command) error {
 	anonymous := *r
 	anonymous.login = nil
 	if _, err := anonymous.Client().Status(c.Context()); err == nil {
-		return errors.New("this mesh has no accounts, so no login is needed; flotilla user add creates the first account")
+		return errors.New("this mesh has no accounts, so no login is needed; flotilla user add NAME --admin creates the first account")
 	}
 	_, err := r.Client().Status(c.Context())
 	return err

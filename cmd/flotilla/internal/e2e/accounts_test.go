@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // streams runs a command line as the operator, and returns its two outputs separately.
@@ -22,30 +24,26 @@ func (r registry) streams(line string) (stdout, stderr string) {
 	return out.String(), errOut.String()
 }
 
-// TestFirstAccountWarns: an account that becomes an administrator without --admin causes a
-// warning on standard error. Standard output stays as scripts read it.
-func TestFirstAccountWarns(t *testing.T) {
+// TestOnlyTheFlagMakesAnAdministrator also checks the hint for a first account that is none.
+func TestOnlyTheFlagMakesAnAdministrator(t *testing.T) {
 	t.Parallel()
 	r := newRegistry(t)
-	isSecret := func(stdout string) bool { return len(strings.Fields(stdout)) == 1 }
-	for _, row := range []struct {
-		line     string
-		warns    bool
-		isStdout func(string) bool
-	}{
-		{"robot add first", true, isSecret},
-		{"robot add first --json", true, func(stdout string) bool { return json.Valid([]byte(stdout)) }},
-		{"user add first --password-stdin", true, func(stdout string) bool { return strings.HasPrefix(stdout, "first was added\nThis is the first") }},
-		{"robot add first --admin", false, isSecret},
-	} {
-		stdout, stderr := r.streams(row.line)
-		kind := strings.Fields(row.line)[0]
-		warns := strings.Contains(stderr, "ADMINISTRATOR") && strings.Contains(stderr, "flotilla "+kind+" update first --admin=false")
-		if warns != row.warns || (!row.warns && stderr != "") || !row.isStdout(stdout) {
-			t.Errorf("%s: stdout %q, stderr %q", row.line, stdout, stderr)
+	for _, line := range []string{"robot add first", "user add first --password-stdin", "robot add first --admin"} {
+		kind := strings.Fields(line)[0]
+		wantsAdmin := strings.HasSuffix(line, "--admin")
+
+		stdout, stderr := r.streams(line + " --json")
+
+		var made admin.MadeAccount
+		if err := json.Unmarshal([]byte(stdout), &made); err != nil || made.Account.Admin != wantsAdmin {
+			t.Errorf("%s printed %s (%v), want an administrator: %t", line, stdout, err, wantsAdmin)
+		}
+		if strings.Contains(stderr, "flotilla "+kind+" update NAME --admin") == wantsAdmin {
+			t.Errorf("%s warned %q, want a hint only without --admin", line, stderr)
 		}
 		r.streams(kind + " remove first --yes")
 	}
+
 	r.streams("user add ann --password-stdin")
 	if _, stderr := r.streams("robot add second"); stderr != "" {
 		t.Errorf("the second account: %s", stderr)
@@ -55,7 +53,7 @@ func TestFirstAccountWarns(t *testing.T) {
 func TestAccountUpdate(t *testing.T) {
 	t.Parallel()
 	r := newRegistry(t)
-	r.streams("robot add first")
+	r.streams("robot add first --admin")
 	r.streams("user add ann --password-stdin")
 	for _, row := range [][2]string{
 		{"user update ann --admin", "ann is an administrator\n"},

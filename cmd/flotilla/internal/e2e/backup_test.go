@@ -185,10 +185,10 @@ func TestRestoreWarnsOfUpstreamPasswords(t *testing.T) {
 	to.ok("upstream list --json", `"url":"https://127.0.0.1:1","username":"ann"`)
 
 	// The restore removes the account that runs it, so the upstreams cannot be listed.
-	from.streams("user add ann --password-stdin")
+	from.streams("user add ann --admin --password-stdin")
 	from.streams("backup " + archive + "2")
 	other := newRegistry(t)
-	other.streams("user add bob --password-stdin")
+	other.streams("user add bob --admin --password-stdin")
 	other.ok("login --user bob --password-stdin")
 	other.ok("restore --yes "+archive+"2", "upstream passwords must be entered again")
 }

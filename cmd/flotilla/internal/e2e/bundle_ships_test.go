@@ -26,7 +26,7 @@ func TestShipHasAStateOnBoardAndAtTheCentre(t *testing.T) {
 	t.Parallel()
 	centre, ship := asOperator(t), asOperator(t)
 	centre.pushImage("pos/till", "stable", "till", "")
-	centre.ok("user add root --password-stdin")
+	centre.ok("user add root --admin --password-stdin")
 	centre.ok("edge add ship-3 --allow pos/**")
 	centre.ok("pin add --site ship-3 --repo pos/**")
 	centre.ok("pin status", "ship-3 pos/**", "1 site: 1 pending")
@@ -73,7 +73,7 @@ func TestPinsAndBundlesFromAFileOfImageNames(t *testing.T) {
 	}
 	file := centre.saveFile("images.txt", "\xff\xfe"+strings.Join(strings.Split(text, ""), "\x00")+"\x00")
 
-	centre.ok("user add root --password-stdin")
+	centre.ok("user add root --admin --password-stdin")
 	centre.ok("upstream add docker.io --offline --url http://" + ship.addr)
 	centre.ok("pin add --site * --images "+centre.saveFile("short.txt", "nginx\npos/new"), "does not have: docker.io/library/nginx:latest, pos/new:latest")
 	centre.ok("pin add --zone default --images "+file, "is missing 400 of")

@@ -21,7 +21,7 @@ func TestEdgeCommands(t *testing.T) {
 		says, errors string // parts of the output
 	}{
 		{"edge add shop-1 --allow pos/**", commands.ExitFailed, "", "no accounts"},
-		{"user add root --password-stdin", 0, "", ""},
+		{"user add root --admin --password-stdin", 0, "", ""},
 		{"edge add shop-1 --allow pos/** --label ring=1", 0, "fle_", "shown only once"},
 		{"edge add shop-1 --allow pos/**", commands.ExitFailed, "", "--replace"},
 		{"edge add shop-l --allow pos/** --replace", commands.ExitFailed, "", "no site shop-l to replace"},

@@ -39,7 +39,7 @@ func TestSavedPasswords(t *testing.T) {
 	const password = "päss上word" // in UTF-16, 上 has the byte of a line end
 	for n, file := range savedForms(password + "\n") {
 		name := fmt.Sprint("user", n)
-		l.says(nil, file, "user", "add", name, "--password-stdin", "--secret-file", filepath.Join(data, "mesh.secret"))
+		l.says(nil, file, "user", "add", name, "--admin", "--password-stdin", "--secret-file", filepath.Join(data, "mesh.secret"))
 		l.says(nil, password, "login", "--user", name, "--password-stdin")
 		l.says(nil, file, "login", "--user", name, "--password-stdin")
 	}

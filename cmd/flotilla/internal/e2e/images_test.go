@@ -126,7 +126,7 @@ func TestLogin(t *testing.T) {
 	server := "http://" + p.addr
 	login := []string{"login", server, "--user", "ann", "--password-stdin"}
 	l.fails("has no accounts", "a long password", login...)
-	l.says(nil, "a long password", "user", "add", "ann", "--password-stdin", "--server", server, "--secret-file", filepath.Join(data, "mesh.secret"))
+	l.says(nil, "a long password", "user", "add", "ann", "--admin", "--password-stdin", "--server", server, "--secret-file", filepath.Join(data, "mesh.secret"))
 	l.fails("flotilla: ", "another password", login...)
 	l.fails("secret file", "", "user", "list", "--server", server)
 	l.says([]string{"logged in to " + server + " as ann"}, "a long password", login...)
@@ -150,8 +150,8 @@ func TestSecretComesFirst(t *testing.T) {
 	p, l := serve(t, bin, "--data", data), newLaptop(t, bin)
 	server, account := "http://"+p.addr, "http://ann:a%20long%20password@"+p.addr
 	secret := filepath.Join(data, "mesh.secret")
-	for _, name := range []string{"root", "ann"} { // the first one is an administrator
-		l.says([]string{name + " was added"}, "a long password", "user", "add", name, "--password-stdin", "--server", server, "--secret-file", secret)
+	for _, name := range []string{"root", "ann"} {
+		l.says([]string{name + " was added"}, "a long password", "user", "add", name, fmt.Sprint("--admin=", name == "root"), "--password-stdin", "--server", server, "--secret-file", secret)
 	}
 	l.says([]string{"logged in"}, "a long password", "login", server, "--user", "ann", "--password-stdin")
 	l.fails("not an administrator", "", "user", "list")

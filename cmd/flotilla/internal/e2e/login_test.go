@@ -37,7 +37,7 @@ func TestPasswordIsNotShown(t *testing.T) {
 func TestLoginFindsTLS(t *testing.T) {
 	t.Parallel()
 	r := newRegistry(t)
-	r.ok("user add ann --password-stdin --secret-file " + r.secret)
+	r.ok("user add ann --admin --password-stdin --secret-file " + r.secret)
 	s := httptest.NewTLSServer(httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: r.addr}))
 	defer s.Close()
 	host := s.Listener.Addr().String()

@@ -19,7 +19,7 @@ const ciRule = `rules: [{who: [ci], repositories: ["team/**"], allow: [pull, pus
 
 func startNodeWithCI(t *testing.T) *operatedNode {
 	n := startOperatedNode(t, node.Config{Name: "a"})
-	for _, line := range []string{"robot add first", "robot add ci", "apply -f " + n.saveFile(ciRule)} {
+	for _, line := range []string{"robot add first --admin", "robot add ci", "apply -f " + n.saveFile(ciRule)} {
 		n.run(line)
 	}
 	return n

@@ -40,7 +40,7 @@ func newReleaseCentre(t *testing.T, shops int) *releaseCentre {
 	c.centre = serve(t, c.bin, "--data", data)
 	c.addr = c.centre.addr
 	c.secretFile = filepath.Join(data, "mesh.secret")
-	c.ok("robot add root --admin") // the first account is always an administrator
+	c.ok("robot add root --admin")
 	c.pipeline = c.addRobot("ci")
 	c.reader = c.addRobot("reader")
 	c.apply(`rules: [{who: [ci], repositories: ["**"], allow: [pull, push, list]}, {who: [reader], repositories: [pos/till], allow: [list]}]`)

@@ -355,7 +355,7 @@ func listUntestedRemedies() map[string][]string {
 			"blocked-running", "site-running-images", "sites-outdated",
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
-		"it needs the data of an old release; make upgrade follows it":                              {"upgrade-unfinished"},
+		"it needs the data of an old release; make upgrade follows it":                              {"upgrade-unfinished", "mesh-open"},
 		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},
 		"it needs an S3 server; see TestStatusFollowsSaves":                                         {"bucket-saves"},
 		"it compares the members' speeds, so the machine's load would decide":                       {"member-slow"},

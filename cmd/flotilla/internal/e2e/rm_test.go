@@ -97,7 +97,7 @@ func TestOtherRegistry(t *testing.T) {
 	public := held.Listener.Addr().String()
 	r, other := newRegistry(t, "--public-url", "http://"+public), newRegistry(t)
 	r.push(indexOf("a"), "1", "2", "3")
-	r.ok("user add ann --password-stdin --secret-file " + r.secret)
+	r.ok("user add ann --admin --password-stdin --secret-file " + r.secret)
 	r.ok("login --user ann --password-stdin")
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if req.Header.Get("Authorization") != "" {
@@ -151,7 +151,7 @@ rules:
 	if err := os.WriteFile(filepath.Join(r.dir, "p.yaml"), []byte(policy), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.ok("user add admin --password-stdin --secret-file " + r.secret)
+	r.ok("user add admin --admin --password-stdin --secret-file " + r.secret)
 	r.ok("user add ann --password-stdin --secret-file " + r.secret)
 	r.ok("policy apply -f p.yaml --secret-file " + r.secret)
 	r.ok("login --user ann --password-stdin")

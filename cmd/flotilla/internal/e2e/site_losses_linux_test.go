@@ -34,7 +34,7 @@ func TestCommandsThatTakeTagsFromSitesSaySoAndAsk(t *testing.T) {
 			t.Fatalf("%s, answered with %q: %+v", line, answer, got)
 		}
 	}
-	for _, line := range []string{"robot add first", "edge add ship --allow app", "pin add --site ship --repo app", "bundle export --site ship " + filepath.Join(dir, "bundle")} {
+	for _, line := range []string{"robot add first --admin", "edge add ship --allow app", "pin add --site ship --repo app", "bundle export --site ship " + filepath.Join(dir, "bundle")} {
 		run(line, "n", 0, "")
 	}
 	for line, loss := range map[string]string{

@@ -14,7 +14,7 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 	centre, ship := asOperator(t), asOperator(t)
 	old := centre.pushImage("pos/till", "v1", "old", "")
 	centre.pushImage("pos/till", "v2", "new", "")
-	centre.ok("user add root --password-stdin")
+	centre.ok("user add root --admin --password-stdin")
 	centre.ok("edge add ship --allow pos/**")
 	centre.ok("pin add --site ship --repo pos/till --tag v2")
 	ship.ok("bundle trust --allow pos/** " + centre.ok("bundle key"))

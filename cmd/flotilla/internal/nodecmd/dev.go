@@ -34,6 +34,7 @@ type devMesh struct {
 	nodes, sites  int
 	data          string
 	listen        string
+	isOpen        bool
 	withSamples   bool
 	withoutCentre bool
 
@@ -81,6 +82,7 @@ These images are generated, need no network, and cannot be run.`,
 	c.Flags().BoolVar(&d.withSamples, "samples", false, "push two sample services in two versions")
 	c.Flags().BoolVar(&d.withoutCentre, "without-centre", false, "start only the sites of an earlier run with the same --data, as in an outage of the centre")
 	cli.AddDataFlag(c, &d.data, "directory for the nodes' data (default: a temporary directory that is removed on exit)")
+	c.Flags().BoolVar(&d.isOpen, "open", false, "let clients on other machines pull, push and delete too; used only when the mesh is created")
 	c.Flags().StringVar(&d.listen, "listen", "127.0.0.1:5000", "public address of the first node; each further node adds 10 to the port, and the sites begin 100 above it")
 	return c
 }
@@ -246,6 +248,7 @@ func (d devMesh) baseConfig(name string, portOffset int) node.Config {
 		Listen:       net.JoinHostPort(d.host, strconv.Itoa(d.firstPort+portOffset)),
 		PeerListen:   "127.0.0.1:0",
 		GossipListen: "127.0.0.1:0",
+		Open:         d.isOpen,
 		Weight:       1,
 		Quick:        true,
 		Drain:        time.Second,

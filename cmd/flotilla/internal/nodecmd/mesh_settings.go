@@ -29,6 +29,7 @@ func MeshSettingsCommand() *cobra.Command {
 		Short: "Show or change the settings of the whole mesh",
 		Long: `Show the settings that all nodes of the mesh share. To change one:
 
+  flotilla settings set open false
   flotilla settings set copies 3
   flotilla settings set survive zone
   flotilla settings set main-zone berlin
@@ -70,6 +71,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 		"survive        " + survive,
 		fmt.Sprintf("main-zone      %s (preferred zone of the Raft leader)", cmp.Or(s.MainZone, "not set")),
 	}
+	rows = append(rows, fmt.Sprintf("open           %v; whether every client may pull, push and delete without an account", s.Open))
 	if s.KeepDeleted > 0 {
 		rows = append(rows, fmt.Sprintf("keep-deleted   %s (how long flotilla undelete can restore a deleted image)", settings.FormatDuration(s.KeepDeleted)))
 	}
@@ -94,9 +96,14 @@ func setMeshSettingCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	var wait time.Duration
 	c := &cobra.Command{
-		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION | keep-releases NUMBER)",
-		Short: "Change the number of copies, the survival goal, the main zone, or how long old images are kept",
+		Use:   "set (open [true|false] | copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION | keep-releases NUMBER)",
+		Short: "Change open access, the number of copies, the survival goal, the main zone, or how long old images are kept",
 		Long: `Change a setting of the whole mesh.
+
+open [true|false]
+  Whether every client may pull, push and delete while the mesh has no accounts. By
+  default, only clients on a node's own machine may, and others get what anonymous.pull
+  lists. The setting has no effect while there are accounts.
 
 copies NUMBER
   The replication factor: how many copies the mesh keeps of each blob, from 1 to 15.
@@ -128,6 +135,7 @@ keep-releases NUMBER
   It frees space only where a retention rule or keep-untagged deletes old images.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
+			args = addImpliedValue(args)
 			name, value := args[0], args[1]
 			if err := setMeshSetting(c, &r, name, value, confirm, asJSON); err != nil {
 				return err
@@ -158,6 +166,8 @@ keep-releases NUMBER
 // setMeshSetting sends a setting that checkMeshSetting has accepted.
 func setMeshSetting(c *cobra.Command, r *cli.Remote, name, value string, confirm cli.Confirmation, asJSON bool) error {
 	switch {
+	case name == "open":
+		return setOpen(c, r, value, confirm, asJSON)
 	case name == "keep-untagged":
 		_, err := frame.SetUntaggedRetention(c, r, value, confirm, asJSON)
 		return err
@@ -203,6 +213,15 @@ func checkPlacementSetting(c *cobra.Command, r *cli.Remote, name, value string) 
 	s.Cluster.Replicas, _ = strconv.Atoi(value)
 	warnIfSettingIsLimited(c.ErrOrStderr(), name, s)
 	return nil
+}
+
+func setOpen(c *cobra.Command, r *cli.Remote, value string, confirm cli.Confirmation, asJSON bool) error {
+	document := fmt.Appendf(nil, "settings: {open: %s}", value)
+	_, err := r.Client().ApplyDocument(c.Context(), document, client.ApplyOptions{DryRun: confirm.DryRun})
+	if err != nil || !confirm.DryRun {
+		return err
+	}
+	return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("open would be set to %s.", value))
 }
 
 // setKeepDeleted needs --yes for a shorter time, because that destroys the images that were deleted before it.
@@ -273,15 +292,26 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 
 // ListMeshSettings returns the names that "settings set" accepts.
 func ListMeshSettings() []string {
-	return []string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted", "keep-releases"}
+	return []string{"open", "copies", "survive", "main-zone", "keep-untagged", "keep-deleted", "keep-releases"}
+}
+
+// addImpliedValue completes "open", which is a switch, to "open true".
+func addImpliedValue(args []string) []string {
+	if slices.Equal(args, []string{"open"}) {
+		return []string{"open", "true"}
+	}
+	return args
 }
 
 // checkMeshSetting validates the arguments of flotilla settings set.
 func checkMeshSetting(_ *cobra.Command, args []string) error {
+	args = addImpliedValue(args)
 	switch {
 	case len(args) != 2 || !slices.Contains(ListMeshSettings(), args[0]):
 		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, " +
-			"set keep-untagged DURATION|forever, set keep-deleted DURATION, or set keep-releases NUMBER"))
+			"set open true|false, set keep-untagged DURATION|forever, set keep-deleted DURATION, or set keep-releases NUMBER"))
+	case args[0] == "open" && args[1] != "true" && args[1] != "false":
+		return cli.NewUsageError(fmt.Errorf("open %q: must be true or false", args[1]))
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
 			return cli.NewUsageError(fmt.Errorf("copies %q: must be a number from 1 to 15", args[1]))
@@ -298,6 +328,10 @@ func checkMeshSetting(_ *cobra.Command, args []string) error {
 
 func describeChangedSetting(name string, s admin.ClusterStatus) string {
 	switch {
+	case name == "open" && s.Open:
+		return "the mesh is open: every client may pull, push and delete, until you add an account"
+	case name == "open":
+		return "the mesh is not open to other machines; the setting open applies only while there are no accounts"
 	case name == "copies":
 		return fmt.Sprintf("copies is now %d; flotilla status shows the progress", s.Replicas)
 	case name == "survive":

@@ -166,6 +166,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *cli.LogOptions {
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
 	f.DurationVar(&cfg.Drain, "stop-timeout", cfg.Drain, "how long a stopping node waits for requests in progress, such as slow uploads, after --stop-delay")
+	f.BoolVar(&cfg.Open, "open", false, "let every client pull, push and delete until there are accounts; used only when the mesh is created")
 	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; used only when the mesh is created")
 	f.IntVar(&cfg.FeatureLevel, "feature-level", 0,
 		"highest feature level (metadata format version) that the node announces, at least 12; "+

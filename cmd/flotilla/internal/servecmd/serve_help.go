@@ -18,7 +18,7 @@ func listFlagGroups() []flagGroup {
 	return []flagGroup{
 		{"The node", "name data config apply"},
 		{"Clients", "listen tls-cert tls-key tls-client-ca htpasswd public-url direct-login trusted-proxies registry-name web tag-reads"},
-		{"Creating or joining a mesh", "join expect secret-file advertise peer-listen gossip-listen replicas copies allow-sparse"},
+		{"Creating or joining a mesh", "join expect secret-file advertise peer-listen gossip-listen replicas copies open allow-sparse"},
 		{"Zones and links", "zone failure-domain voter outside deltas zone-rate"},
 		{"As a site of a centre", "edge-of edge-token-file edge-name edge-ca"},
 		{"Disk and repair", "weight capacity volume-size cache-size min-free repair-rate scrub-rate out-after"},
