@@ -3,8 +3,10 @@ package auth
 import (
 	"context"
 	"encoding/json"
+	"net"
 	"net/http"
 	"net/netip"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -89,7 +91,7 @@ func (a *Authority) Openness() Openness {
 // IsOpenTo reports whether the client of r may do everything without a login, except use the admin API.
 func (a *Authority) IsOpenTo(r *http.Request) bool {
 	s, err := a.currentSnapshot()
-	return err == nil && a.hasNoAccounts(s) && a.isOpenTo(s, identifyWithoutAccounts(r))
+	return err == nil && a.hasNoAccounts(s) && a.isOpenTo(s, a.identifyWithoutAccounts(r))
 }
 
 func (a *Authority) isOpenTo(s *snapshot, p Principal) bool {
@@ -97,11 +99,26 @@ func (a *Authority) isOpenTo(s *snapshot, p Principal) bool {
 }
 
 // identifyWithoutAccounts returns the anonymous sender of r, whose credentials cannot be checked.
-func identifyWithoutAccounts(r *http.Request) Principal {
-	// A proxy on this machine connects from a loopback address on behalf of any client.
+func (a *Authority) identifyWithoutAccounts(r *http.Request) Principal {
+	return Principal{isLocal: a.isFromLocalClient(r)}
+}
+
+// isFromLocalClient reports whether r comes from a loopback address, and nothing shows that it was sent on behalf of
+// another machine.
+func (a *Authority) isFromLocalClient(r *http.Request) bool {
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
-	isLoopback := err == nil && remote.Addr().Unmap().IsLoopback()
-	return Principal{isLocal: isLoopback && !parseForwardedHeaders(r.Header).isProxied}
+	if err != nil || !remote.Addr().IsLoopback() {
+		return false
+	}
+
+	// By default, nginx adds no header, but speaks HTTP/1.0.
+	if parseForwardedHeaders(r.Header).isProxied || !r.ProtoAtLeast(1, 1) || a.isListedProxy(remote.Addr()) {
+		return false
+	}
+
+	// Any web site can point its own name at this machine, and have a local browser send changes to it.
+	name, _ := splitHost(r.Host)
+	return r.Header.Get("Origin") == "" || strings.EqualFold(name, "localhost") || net.ParseIP(name) != nil
 }
 
 // refuseAnonymous returns refusal, or ErrNotOpen if no login could help.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
@@ -23,6 +24,11 @@ func requestFrom(address string, header ...string) *http.Request {
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
 	}
+	return r
+}
+
+func withHost(host string, r *http.Request) *http.Request {
+	r.Host = host
 	return r
 }
 
@@ -61,6 +67,8 @@ func wantServed(t *testing.T, what string, n *node, r *http.Request, isServed bo
 
 func TestWithoutAccountsOnlyLocalClientsAreServed(t *testing.T) {
 	closed, opened := newMeshWithOpen(t, false), newMeshWithOpen(t, true)
+	oldProtocol := requestFrom(localAddress)
+	oldProtocol.ProtoMinor = 0
 	for name, row := range map[string]struct {
 		request *http.Request
 		isLocal bool
@@ -81,6 +89,10 @@ func TestWithoutAccountsOnlyLocalClientsAreServed(t *testing.T) {
 		"X-Forwarded-Host":            {requestFrom(localAddress, "X-Forwarded-Host", "r.example"), false},
 		"X-Real-IP":                   {requestFrom(localAddress, "X-Real-IP", "192.0.2.7"), false},
 		"Forwarded":                   {requestFrom(localAddress, "Forwarded", "for=192.0.2.7"), false},
+		"a local page":                {withHost("localhost:5000", requestFrom(localAddress, "Origin", "http://localhost:5000")), true},
+		"a local page by address":     {withHost("[::1]:5000", requestFrom(localAddress, "Origin", "http://[::1]:5000")), true},
+		"a page with another name":    {withHost("localhost.example", requestFrom(localAddress, "Origin", "http://localhost.example")), false},
+		"HTTP/1.0":                    {oldProtocol, false},
 		"Via":                         {requestFrom(localAddress, "Via", "1.1 proxy"), false},
 	} {
 		wantServed(t, name, closed, row.request, row.isLocal)
@@ -93,6 +105,14 @@ func TestWithoutAccountsOnlyLocalClientsAreServed(t *testing.T) {
 	if got := append(closed.OpenWarnings(), opened.OpenWarnings()...); len(got) > 0 {
 		t.Errorf("a stated setting has the warnings %q, want none", got)
 	}
+}
+
+func TestListedProxyIsNoLocalClient(t *testing.T) {
+	n := newNode(t, newMeshWithOpen(t, false).agreed, morning(), func(cfg *auth.Config) {
+		cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}
+	})
+	wantServed(t, "the proxy", n, requestFrom(localAddress), false)
+	wantServed(t, "another local address", n, requestFrom("127.0.0.2:1"), true)
 }
 
 func TestAnonymousPullNeedsNoAccounts(t *testing.T) {

@@ -72,8 +72,11 @@ func (a *Authority) hasBypassedProxy(r *http.Request, proxy forwardedInfo) bool 
 		return true
 	}
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
-	isListed := func(p netip.Prefix) bool { return p.Contains(remote.Addr().Unmap().WithZone("")) }
-	return err == nil && len(a.trustedProxies) > 0 && !slices.ContainsFunc(a.trustedProxies, isListed)
+	return err == nil && len(a.trustedProxies) > 0 && !a.isListedProxy(remote.Addr())
+}
+
+func (a *Authority) isListedProxy(addr netip.Addr) bool {
+	return slices.ContainsFunc(a.trustedProxies, func(p netip.Prefix) bool { return p.Contains(addr.Unmap().WithZone("")) })
 }
 
 // warnProxyMisconfigured logs, once per process, that a proxy terminates TLS and this node cannot

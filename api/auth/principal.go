@@ -92,7 +92,7 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 		return Principal{}, err
 	}
 	if a.hasNoAccounts(s) {
-		return identifyWithoutAccounts(r), nil
+		return a.identifyWithoutAccounts(r), nil
 	}
 
 	values := r.Header.Values("Authorization")

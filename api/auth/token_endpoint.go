@@ -125,7 +125,7 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request, resol
 	}
 	req.requested = req.requested.withResolvedNames(resolve, form.Get("service"))
 	if !a.HasAccounts() {
-		req.principal = identifyWithoutAccounts(r)
+		req.principal = a.identifyWithoutAccounts(r)
 		return req, nil
 	}
 	switch form.Get("grant_type") {

@@ -111,6 +111,7 @@ func listDryRunRows(n *operatedNode, dir, receiver, key string) []dryRunRow {
 		{"settings set keep-untagged 30d", false, ""},
 		{"settings set keep-deleted 7d", false, ""},
 		{"settings set keep-releases 2", false, ""},
+		{"settings set open", false, ""},
 		{"settings set copies 16", true, "15"},
 		{"settings set copies 5", false, "only 1 node"},
 		{"settings set copies 1", false, ""},
