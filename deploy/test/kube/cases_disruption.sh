@@ -32,6 +32,67 @@ case_rolling_upgrade() {
   summarize "from $released to this build, then to declared accounts: $load_summary"
 }
 
+# write_unsafe_values: values without accounts, in which anyone pulls a private upstream, and a denial never applies.
+write_unsafe_values() {
+  cat >"$work/unsafe.yaml" <<END
+image: {repository: upstream.test/flotilla}
+name: registry.internal
+policy:
+  anonymous: {pull: ["**"]}
+  rules:
+    - {who: ["*"], repositories: ["team/**"], allow: [pull]}
+    - {who: [guest], repositories: ["team/secret/**"], allow: []}
+END
+}
+
+warns_of() { status_is "any(.warnings[]?; .code == \"$1\" and (.message | test(\"$2\")))"; }
+
+# run_private_app NAME: the mesh fetches a new image with its own credentials, for machines that have none.
+run_private_app() {
+  local n
+  publish_app "$1"
+  for n in "${machines[@]}"; do eventually "$timeout" uses_mesh "$n" private.test:5443; done
+  run_app "$1" "private.test:5443/library/$1" "${machines[@]}"
+  delete_app "$1"
+}
+
+has_quota() { manage quota list | grep -F "$1"; }
+
+# case_unsafe_upgrade keeps values that a new release may not have, through an upgrade, another change and a rollback.
+case_unsafe_upgrade() {
+  local values upstreams released=${releases[-1]} asking=()
+  reset_cluster
+  publish_image "$kube_dir/$released/image" "flotilla:$released"
+  write_unsafe_values
+  upstreams=$(add_private_upstream)
+  values=(-f "$work/unsafe.yaml" "$upstreams" "${helm_flags[@]}")
+
+  helm install flotilla "$kube_dir/$released/helm" "${values[@]}" --set "image.tag=$released"
+  find_mesh
+  eventually "$timeout" status_is '.votes.voters == 3'
+  run_private_app before
+  start_load
+
+  helm upgrade flotilla "$chart" "${values[@]}" --set "image.tag=$image_tag"
+  await_healthy 3
+  run_private_app upgraded
+  eventually 60 warns_of mesh-open .
+  eventually 60 warns_of settings-unsafe private.test
+  eventually 60 warns_of settings-unsafe rule
+
+  upgrade_release --set-json 'quotas=[{"repositories": ["other/**"], "bytes": "1GiB"}]'
+  eventually "$timeout" has_quota 'other/**'
+  status_is 'all(.warnings[]?; .code != "apply-failing" and .code != "setting-unknown")'
+  equal "$(count_restarts)" 0
+
+  helm rollback flotilla 1 --wait "--timeout=${timeout}s"
+  await_healthy 3
+  run_private_app undone
+  stop_load
+  equal "$(count_restarts)" 0
+  summarize "from $released without accounts and with unsafe entries, and back: $load_summary"
+}
+
 find_leader() { query_status '.members[] | select(.role == "leader").name'; }
 drain_machine() { kubectl drain "$1" --ignore-daemonsets --force "--timeout=${timeout}s"; }
 

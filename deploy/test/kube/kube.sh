@@ -45,7 +45,7 @@ source "$root/deploy/test/clients/scan-databases.sh"
 # Each case can run alone. In this order, most find the release that they need already installed.
 cases=(running_images edge_online edge_offline new_machine pod_network pod_security silent_upstream agent_verdicts
   install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan bucket
-  rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
+  unsafe_upgrade rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
   rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide shops)
 
 # run_case NAME: runs in a shell of its own, which ends the processes that the case leaves.
@@ -99,7 +99,7 @@ if ! reason=$(check_host); then say "kube: SKIPPED: $reason" && exit 0; fi
 
 install_tools
 build_image
-[[ ! " ${cases[*]}" =~ \ (rolling_upgrade|edge_) ]] || build_released_image "${releases[-1]}"
+[[ ! " ${cases[*]}" =~ \ (unsafe_upgrade|rolling_upgrade|edge_) ]] || build_released_image "${releases[-1]}"
 [[ " ${cases[*]} " != *" running_images "* ]] || build_hasty_image
 [[ " ${cases[*]} " != *" backup_s3 "* && " ${cases[*]} " != *" bucket "* ]] || install_conda_tool rclone
 [[ " ${cases[*]} " != *" scan "* ]] || install_conda_tool trivy

@@ -10,9 +10,10 @@ await_retention_start() {
   await 90 has_retention_start </dev/null || true # the comparison names the field
 }
 
-# replay_commands FILE: runs the lines with $flotilla, and writes the path and the type of every JSON field to FILE.
+# replay_commands FILE: runs the lines with $flotilla, and writes the path and the type of every JSON field to FILE. It omits
+# the fields of lines whose exit code has changed.
 replay_commands() {
-  local line want got count=0 wrong=0 other_digest args=()
+  local line codes want got count=0 wrong=0 other_digest args=()
   local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$1.home HOME=$1.home
   mkdir "$1.home" && cd "$1.home" || return
   push_unlisted 1 team/app v1 >/dev/null
@@ -20,8 +21,9 @@ replay_commands() {
   other_digest=$(push_unlisted 1 team/other v1 | jq -r .digest)
   say team/app:v1 >images.txt
   say 'rules: [{who: [ann], repositories: ["team/**"], allow: [pull]}]' >policy.yaml
-  while read -r want line; do
-    [[ -n $want && $want != '#'* ]] || continue
+  while read -r codes line; do
+    [[ -n $codes && $codes != '#'* ]] || continue
+    if [[ $flotilla == "$released" ]]; then want=${codes%>*}; else want=${codes#*>}; fi
     got=0 count=$((count + 1))
     eval "args=(${line#await })"
     if [[ $line == 'await '* ]]; then await 20 manage "${args[@]}" </dev/null || true; fi
@@ -29,7 +31,7 @@ replay_commands() {
     manage "${args[@]}" <<<'a long password' >stdout 2>stderr || got=$?
     ((got == want)) || { say "$line: exit code $got, want $want: $(<stderr)" && wrong=1; }
     if grep -F 'was ignored' stdout stderr; then say "$line: the command sends what the OpenAPI table lacks" && wrong=1; fi
-    if [[ $line == *--json* && -s stdout ]]; then printf '[%d,%s]\n' "$count" "$(<stdout)" >>outputs; fi
+    if [[ $line == *--json* && $codes != *'>'* && -s stdout ]]; then printf '[%d,%s]\n' "$count" "$(<stdout)" >>outputs; fi
     say "$line" >>lines
   done <"$root/deploy/test/upgrade/upgrade-commands.txt"
   jq -r --rawfile lines lines '($lines / "\n")[.[0] - 1] as $line | .[1] | paths(. != null) as $path |

@@ -26,12 +26,16 @@ told() {
   {
     manage user list "${to[@]}" | grep -v '^guest ' | hide_last_use # whom node 2 alone knows
     manage robot list "${to[@]}" | hide_last_use
-    if ((level >= 7)); then manage get --all "${to[@]}" | grep -v '^#'; fi
+    if ((level >= 7)); then manage get --all "${to[@]}" | list_stated_lines; fi
     manage pin list "${to[@]}"
     read_status "${to[@]}" | jq .cluster.untaggedAfter
-    manage get "${to[@]}" | grep -v '^#' # the revision
+    manage get "${to[@]}" | list_stated_lines
   } | tr -s ' '
 }
+
+# list_stated_lines: a document without its revision, and without the empty keys of the access policy. Only this build
+# prints those, because an omitted key stays as it is.
+list_stated_lines() { grep -vxE '#.*|addUpRules: false|limits: \{\}'; }
 
 # hide_last_use: the check's own logins change that column of a list of accounts, the only one with a day and no time.
 hide_last_use() { sed -E 's/ [0-9]{4}-[0-9]{2}-[0-9]{2} / - /'; }

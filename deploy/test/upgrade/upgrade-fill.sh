@@ -70,7 +70,7 @@ RULES
 # add_accounts: an administrator, who asks for the check from then on; a user, and a robot with an end.
 add_accounts() {
   {
-    manage user add root --password-stdin <<<'a secret of root' &&
+    manage user add root --admin --password-stdin <<<'a secret of root' &&
       manage user add ann --password-stdin <<<'a secret of ann' &&
       manage robot add builder --expires 24h >"$work/builder.secret"
   } >"$work/accounts.out" 2>&1 || die "no accounts; $(tail -n 5 "$work/accounts.out")"

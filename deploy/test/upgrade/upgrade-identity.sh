@@ -9,7 +9,7 @@ write_identity_sections() {
     jq -R '{kty: "RSA", kid: "1", e: "AQAB", n: .} | tojson')
   say 'teams: [{name: crew, admins: [ann]}]' >"$work/teams.yaml"
   say "trust: [{issuer: signer, audience: upgrade, keys: $key, robots: [{robot: builder, claims: {sub: job}}]}]" >"$work/trust.yaml"
-  say "login: {issuer: 'http://${public[1]}', client: upgrade}" >"$work/login.yaml"
+  say "login: {issuer: 'http://${public[1]}', client: upgrade, who: ['*']}" >"$work/login.yaml"
   say "tokenServer: {realm: 'http://${public[1]}/elsewhere', service: upgrade, issuer: signer, jwks: $key}" >"$work/tokenServer.yaml"
 }
 

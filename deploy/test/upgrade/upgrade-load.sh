@@ -32,7 +32,7 @@ pushing() {
 }
 
 pulling() {
-  local path digest node away code file=$work/pulling
+  local path digest node away code file=$work/pulling.$BASHPID
   until [[ -e $work/over ]]; do
     read -r path digest < <(shuf -n 1 "$work/acknowledged")
     node=$((RANDOM % 3 + 1)) away=$(<"$work/away")
@@ -45,7 +45,8 @@ pulling() {
 
 start_load() {
   cp "$work/pushed" "$work/acknowledged"
-  touch "$work"/{pulls,repeated}
+  rm -f "$work"/{over,wrong,pulls,repeated}
+  touch "$work"/{away,pulls,repeated}
   spawn pushing pushing
   spawn pulling pulling
 }

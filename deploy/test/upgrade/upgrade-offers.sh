@@ -36,8 +36,9 @@ kept() {
 }
 
 check_offers() {
-  # The release notes name the removal of logout-all.
-  offers "$released" | grep -v '^ \?logout-all\b' >"$work/offers.released"
+  # The release notes name the removal of logout-all. --hold-new-tags has become the default, and left the help;
+  # upgrade-commands.txt still passes it.
+  offers "$released" | grep -v -e '^ \?logout-all\b' -e '^edge pause --hold-new-tags$' >"$work/offers.released"
   offers "$today" >"$work/offers.today"
   try offers kept offers
 }

@@ -61,7 +61,7 @@ digest_in() { jq -r .digest <<<"$1"; }
 # fails_with PATTERN COMMAND...: the command fails with a message that matches.
 fails_with() {
   if manage "${@:2}" >"$work/refusal" 2>&1; then say "${*:2} was accepted: $(<"$work/refusal")" && return 1; fi
-  grep -E "$1" "$work/refusal" || { say "${*:2}: $(<"$work/refusal")" && return 1; }
+  grep -E -- "$1" "$work/refusal" || { say "${*:2}: $(<"$work/refusal")" && return 1; }
 }
 
 # read_status [FLAG...]: the status in JSON, also of a mesh that is not healthy.

@@ -6,7 +6,7 @@
 #
 # The check runs for the last release and for one release of each earlier feature level, side by side, built from the
 # git history. RELEASES names other commits, or is "oldest-and-newest". UPGRADE_PARTS selects some of the parts
-# commands, sites, init, bucket and mesh.
+# commands, sites, init, bucket, defaults and mesh.
 # RELEASED names a binary to use instead of building one. RELEASES then says which release it is (default: the last).
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
@@ -17,9 +17,10 @@ for part in "$root"/deploy/test/upgrade/upgrade-*.sh; do
   # shellcheck source=/dev/null
   source "$part"
 done
+unset FLOTILLA_OPEN # the releases do not know it, and an upgraded mesh must not need it
 
 # has_part NAME: UPGRADE_PARTS selects this part of the check.
-has_part() { [[ " ${UPGRADE_PARTS:-commands sites init bucket mesh} " == *" $1 "* ]]; }
+has_part() { [[ " ${UPGRADE_PARTS:-commands sites init bucket defaults mesh} " == *" $1 "* ]]; }
 
 check_last_release() {
   check_offers
@@ -27,6 +28,7 @@ check_last_release() {
   if has_part sites; then check_sites; fi
   if has_part init; then check_init restart_machines; fi
   if has_part bucket; then check_bucket upgrade_bucket_rolling; fi
+  if has_part defaults; then check_defaults; fi
   has_part mesh || return 0
 
   check_rolling_upgrade
@@ -94,9 +96,13 @@ fi
 # shellcheck disable=SC2034 # today_level is read by the parts
 level='' today_level=''
 today=$(realpath "$flotilla") released=$(realpath "$RELEASED") next_port=${UPGRADE_FIRST_PORT:-$next_port}
-probe_level "$released" level
-probe_level "$today" today_level
-if [[ ${releases[-1]} == "$last_release" ]]; then check_last_release; else check_old_release; fi
+if [[ -n ${UPGRADE_STATES:-} ]]; then
+  check_states "$UPGRADE_STATES"
+else
+  probe_level "$released" level
+  probe_level "$today" today_level
+  if [[ ${releases[-1]} == "$last_release" ]]; then check_last_release; else check_old_release; fi
+fi
 
 say "upgrade: $passed passed, $failed failed in $SECONDS s"
 ((failed == 0))
