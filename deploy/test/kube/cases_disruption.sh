@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # kube.sh sources this after lib.sh
+# shellcheck shell=bash disable=SC2154,SC2034 # kube.sh sources this after lib.sh, which reads the variables
 # Cases that disturb the shared release, most of them under load.
 
 # case_rolling_upgrade first changes only chart and image, and then adopts the values of the shared release.

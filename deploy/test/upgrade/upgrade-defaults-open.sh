@@ -51,7 +51,7 @@ names_open_states() {
 }
 
 takes_changes_while_open() {
-  manage settings set keep-releases 200
+  manage settings set keep-releases 7 --yes
   manage apply -f - <<<'settings: {keepDeleted: 7d}'
   warns mesh-open .
 
