@@ -27,7 +27,7 @@ replay_commands() {
     got=0 count=$((count + 1))
     eval "args=(${line#await })"
     if [[ $line == 'await '* ]]; then await 20 manage "${args[@]}" </dev/null || true; fi
-    if [[ $line == 'retention status --json' ]]; then await_retention_start; fi
+    if [[ $line == 'retention status --json' && $1 == *.today ]]; then await_retention_start; fi
     manage "${args[@]}" <<<'a long password' >stdout 2>stderr || got=$?
     ((got == want)) || { say "$line: exit code $got, want $want: $(<stderr)" && wrong=1; }
     if grep -F 'was ignored' stdout stderr; then say "$line: the command sends what the OpenAPI table lacks" && wrong=1; fi
@@ -40,15 +40,21 @@ replay_commands() {
   ((wrong == 0))
 }
 
-# check_commands gives each build a mesh of its own. With one copy, no build has a note about it in its status.
+# replay_on_new_mesh NAME COMMAND NODE: replays the lines with the first build, on a mesh of the second. With one copy, no
+# build has a note about it in its status.
+replay_on_new_mesh() {
+  local nodes=(1) flotilla=$3
+  mesh_start --replicas 1
+  flotilla=$2 try "commands-$1" replay_commands "$work/outputs.$1"
+  mesh_stop
+}
+
 check_commands() {
-  local nodes=(1) flotilla=$released
-  mesh_start --replicas 1
-  try released-commands replay_commands "$work/outputs.released"
-  mesh_stop
-  flotilla=$today
-  mesh_start --replicas 1
-  try commands replay_commands "$work/outputs.today"
-  mesh_stop
+  replay_on_new_mesh released "$released" "$released"
+  replay_on_new_mesh today "$today" "$today"
   try command-fields kept outputs
+
+  # A node refuses a change with input that it does not know, so each build must also take the other's requests.
+  replay_on_new_mesh new-node "$released" "$today"
+  replay_on_new_mesh old-node "$today" "$released"
 }
