@@ -19,11 +19,12 @@ export PACKAGES=${PACKAGES:-$root/bin/packages} KUBE_DIR=${KUBE_DIR:-$cache/kube
 
 check_tour() {
   local page
-  FLOTILLA=$flotilla UPDATE=1 "$tree/deploy/test/release/tour.sh" || return
+  FLOTILLA=$flotilla UPDATE=1 "$tree/deploy/test/release/tour.sh" >/dev/null || return
 
+  # Times, free disk space and IDs of releases differ from run to run.
   for page in README.md docs/guides/tour.md; do
-    diff -U 0 -b -F '^\$ ' -I '[0-9][0-9]:[0-9][0-9]' -I '^disk ' --label "$page" --label 'real output' \
-      "$work/printed/$page" "$tree/$page" || true
+    diff -U 0 -b -F '^\$ ' -I '[0-9][0-9]:[0-9][0-9]' -I '^disk ' -I '\b[0-9a-f]\{10\}\b' \
+      --label "$page" --label 'real output' "$work/printed/$page" "$tree/$page" || true
   done
 }
 
