@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 USER_GOFLAGS   := $(shell go env GOFLAGS 2>/dev/null)
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
-RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides+systemd agent kube upgrade kill outages webhooks small-machines interruptions overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
+RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides+released-guides+systemd agent kube upgrade kill outages webhooks small-machines interruptions overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -316,7 +316,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 	@deploy/test/bench/edge-scale.sh $(EDGE_SITES)
 
 ##@ Releases
-.PHONY: release-check packages installs stories tour guides systemd image-push publish-registry publish-files screenshots
+.PHONY: release-check packages installs stories tour guides released-guides systemd image-push publish-registry publish-files screenshots
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, except those that have passed on this commit (hours; as root on Debian; RELEASE_CHECKS, CHECK_TIMEOUT)
@@ -341,6 +341,9 @@ tour: $(if $(FLOTILLA),,build) ## run the tour and the README's first steps, and
 
 guides: tour ## run the commands of the README and of the guides as they are printed, after "make packages" (as root on Debian; GUIDES)
 	@deploy/test/release/guides.sh
+
+released-guides: $(if $(FLOTILLA),,build) ## run the tour and the guides of the last release with this version, after "make packages" (as root on Debian; GUIDES)
+	@deploy/test/release/released-guides.sh
 
 systemd: ## boot machines with the package: upgrade and go back with apt and rpm, reboot, lose a disk, and run every unit, after "make packages" (as root on Debian; SYSTEMD_CASES, UPGRADE_FROM)
 	@deploy/test/release/systemd.sh
