@@ -84,7 +84,7 @@ func (n *node) apply(t testing.TB, text string) {
 
 func (n *node) replacePolicy(t testing.TB, d auth.Document) {
 	t.Helper()
-	text, err := settings.EncodeYAML(d)
+	text, err := settings.EncodeYAML(d.WithAllFields())
 	if err != nil {
 		t.Fatal(err)
 	}

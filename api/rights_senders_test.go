@@ -196,7 +196,7 @@ func (m *rightsMesh) configure() {
 		"settings: {machineAccounts: [user-machines]}",
 		fmt.Sprintf("teams: [{name: shop, admins: %s}, {name: bank, admins: %s}]", who("shop"), who("bank")),
 		fmt.Sprintf("trust: [{issuer: %q, keys: %q, audience: flotilla, passwordLifetime: 3h, robots: [%s]}]", m.provider.URL, m.provider.Keys(), strings.Join(trusted, ", ")),
-		fmt.Sprintf("login: {issuer: %q, client: %s, secret: %q, ca: %q, groups: groups}", m.provider.URL, idptest.ClientID, idptest.ClientSecret, m.provider.CA),
+		fmt.Sprintf("login: {issuer: %q, client: %s, secret: %q, ca: %q, groups: groups, who: ['*']}", m.provider.URL, idptest.ClientID, idptest.ClientSecret, m.provider.CA),
 		fmt.Sprintf(`tokenServer: {realm: "https://auth.example", service: registry, issuer: acme, jwks: '{"kid":"1","kty":"OKP","crv":"Ed25519","x":%q}'}`, publicKey),
 	}, "\n")
 	_, _, err := api.Document(m.catalog, m.auth, nil).Apply(m.t.Context(), []byte(document), settings.ApplyOptions{})

@@ -170,7 +170,7 @@ accounts: [{name: ann, admin: true, password: SECRET}]
 robots: [{name: builder, secret: SECRET}]
 upstreams: [{host: a.example, offline: true, username: ann, password: SECRET}]
 webhooks: [{name: chat, url: "http://127.0.0.1:1/SECRET?key=SECRET", secret: SECRET, secretHeader: X-Token}]
-login: {issuer: "https://127.0.0.1:1", client: registry, secret: SECRET}
+login: {issuer: "https://127.0.0.1:1", client: registry, who: ["*"], secret: SECRET}
 `, "SECRET", version))
 		}
 		h.administer(http.MethodPost, "accounts", `{"name":"r","kind":"robot"}`)

@@ -271,7 +271,7 @@ rules: [{who: ["*"], repositories: [app], allow: [pull]}]
 limits: {wrongPasswords: 100000, addressRequests: 100000}
 accounts: [%s{name: root, admin: true, password: %s}]
 robots: [%s]
-login: {issuer: %q, ca: %q, client: %s, secret: %q}
+login: {issuer: %q, ca: %q, client: %s, secret: %q, who: ["*"]}
 trust: [{issuer: %[4]q, ca: %[5]q, audience: %[6]s, passwordLifetime: 1h, robots: [%[8]s]}]
 tokenServer: {realm: "https://auth.example/auth", service: registry, issuer: %[4]q, jwks: %[9]q}`,
 		users, withdrawalSecret, robots, m.provider.URL, m.provider.CA, idptest.ClientID, idptest.ClientSecret, bindings, m.provider.Keys())

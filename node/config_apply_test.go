@@ -116,6 +116,7 @@ func TestValidateDocument(t *testing.T) {
 	}{
 		{user + upstream + "rules: []\nsyncs: [{repo: a.example/app}]\npins: [{zone: b, repo: app}]\nsettings: {survive: zone, mainZone: b}", true, true},
 		{"accounts: [{name: ann}]", false, true},
+		{upstream + "anonymous: {pull: ['**']}", false, true},
 		{"accounts: [{name: operator, password: long-enough}]", true, true},
 		{"syncs: [{repo: a.example/app}]", false, true},
 		{user + "robots: [{name: ann, secret: " + firstSecret + "}]", false, false},
@@ -131,5 +132,19 @@ func TestValidateDocument(t *testing.T) {
 		if joined := cfg.checkApplyFile(datadir.State{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
 			t.Errorf("%s\nfor a new mesh: %v\nfor another: %v", row.document, created, joined)
 		}
+	}
+}
+
+// A node with --expect and an empty disk may replace a member of an upgraded mesh, whose file has not changed.
+func TestReplacementStartsWithAnUnsafeEntryInItsFile(t *testing.T) {
+	t.Parallel()
+	cfg := Config{
+		Name:   "b",
+		Expect: []string{"a", "b", "c"},
+		Join:   []string{"a.example:5002"},
+		Apply:  mountVersion(t, t.TempDir(), "login: {issuer: 'https://id.example', client: flotilla}", ""),
+	}
+	if err := cfg.checkApplyFile(datadir.State{}); err != nil {
+		t.Errorf("checking the file: %v, want no error", err)
 	}
 }

@@ -16,12 +16,18 @@ import (
 // checkApplyFile validates the configuration document named by --apply. If a node in this state may create a
 // mesh, it also checks that a new mesh would accept the document.
 func (c Config) checkApplyFile(state datadir.State) error {
-	mayCreateMesh := c.createsMesh(state) || state.Founding || (state.MeshID() == "" && slices.Contains(c.Expect, c.Name))
+	createsMesh := c.createsMesh(state) || state.Founding
+	mayCreateMesh := createsMesh || (state.MeshID() == "" && slices.Contains(c.Expect, c.Name))
 	_, err := autoapply.Load(c.Apply, func(document []byte) error {
 		if err := c.checkDocument(document); err != nil || !mayCreateMesh {
 			return err
 		}
-		return c.checkDocumentForNewMesh(document)
+
+		// The node may replace a member of a mesh that has the unsafe entries stored, and accepts the file.
+		if err := c.checkDocumentForNewMesh(document); createsMesh || !settings.IsUnsafe(err) {
+			return err
+		}
+		return nil
 	})
 	return err
 }

@@ -75,6 +75,7 @@ func (n *Node) listFeatures() []feature {
 		n.fitnessFeature(),
 		n.logFeature(),
 		n.bucketFeature(),
+		n.unsafeSettingsFeature(),
 	}
 }
 

@@ -150,11 +150,15 @@ func (n *Node) reviewUpstream(p *settings.Plan, u admin.Upstream, folder string)
 	if err := signing.CheckNotMirrored(p); err != nil {
 		return err
 	}
-	return n.warnOfUpstreamAccess(p, u, folder)
+	return n.adviseOnAnonymousPulls(p, u, folder)
 }
 
-// warnOfUpstreamAccess tells the operator who can pull the images mirrored from u once p is committed.
-func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u admin.Upstream, folder string) error {
+// adviseOnAnonymousPulls says how to open the images of u, if clients need a login for them once p is committed.
+func (n *Node) adviseOnAnonymousPulls(p *settings.Plan, u admin.Upstream, folder string) error {
+	if u.ExpectLogin || upstreams.MirrorsAllPrivateImages(u) {
+		return nil
+	}
+
 	repo := folder + "/any/any"
 	names := folder + "/**"
 	if u.Host == "*" {
@@ -164,16 +168,9 @@ func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u admin.Upstream, folder s
 	if err != nil {
 		return err
 	}
-	if !isPublic && !u.ExpectLogin {
+	if !isPublic {
 		p.Warnf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}: `+
 			"run flotilla get --all >mesh.yaml, add that to the file, and run flotilla apply -f mesh.yaml", names)
-	}
-	if u.Username != "" || u.Helper != "" || u.ClientCert != "" {
-		who := "who may pull " + names + " here"
-		if isPublic {
-			who = "anybody who reaches this registry"
-		}
-		p.Warnf("%s can pull what the mesh's account may read there, private images too", who)
 	}
 	return nil
 }

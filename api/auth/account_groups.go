@@ -149,6 +149,7 @@ func (a *Authority) setGroups(ctx context.Context, actor, name string, groups []
 		rec := acc.recordKeepingTokens()
 		rec.Groups = groups
 		s.warnOfLiftedRestriction(p, name, rec)
+		a.refuseNewUnsafe(p) // the rule for a group may precede a denial of the account
 		return stageAccount(p, name, acc, s.rosterRevision, rec)
 	})
 }

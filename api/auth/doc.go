@@ -71,6 +71,7 @@
 //	policy_who.go           names, patterns, groups and teams in rules
 //	policy_explain.go       warnings about rules
 //	policy_hidden.go        finding the rules that earlier ones hide
+//	policy_unreachable.go   the rules that can never apply, which are refused
 //	policy_check.go         the access check, which names the deciding rule
 //	policy_folder.go        whether a client may pull anything in a folder
 //	teams.go                teams: their folders, rules and limits

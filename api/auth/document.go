@@ -28,6 +28,27 @@ type Document struct {
 	Upstreams []admin.Upstream `json:"-" yaml:"upstreams,omitempty"` // nil if the document has no upstreams section
 }
 
+// FullPolicy is the access policy in a form that encodes its empty fields too. Applying it restores exactly
+// that policy, whereas an omitted field would keep its stored value.
+type FullPolicy struct {
+	Rules      []Rule      `json:"rules" yaml:"rules"`
+	AddUpRules bool        `json:"addUpRules" yaml:"addUpRules"`
+	Anonymous  Anonymous   `json:"anonymous" yaml:"anonymous"`
+	Immutable  []Immutable `json:"immutable" yaml:"immutable"`
+	Limits     Limits      `json:"limits" yaml:"limits"`
+}
+
+// WithAllFields returns the access policy for an export. Its lists are not nil, because null is no value.
+func (d Document) WithAllFields() FullPolicy {
+	return FullPolicy{
+		Rules:      append([]Rule{}, d.Rules...),
+		AddUpRules: d.AddUpRules,
+		Anonymous:  d.Anonymous,
+		Immutable:  append([]Immutable{}, d.Immutable...),
+		Limits:     d.Limits,
+	}
+}
+
 // Rule grants actions on repositories to accounts. The first rule that matches both the account and
 // the repository decides, and denies whatever it does not allow; but see Document.AddUpRules.
 type Rule struct {

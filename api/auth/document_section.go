@@ -2,19 +2,19 @@ package auth
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var errUnreadablePolicy = oci.ErrUnavailable.Because("this node cannot read the access policy; a newer version may have written it")
 
-// PolicySection returns the access policy as a section of the configuration document. Its fields
-// are replaced together.
+// PolicySection returns the access policy as a section of the configuration document. Each of its
+// fields stays as it is stored, unless a document gives it a value.
 func (a *Authority) PolicySection() settings.Section { return policySection{a} }
 
 type policySection struct{ authority *Authority }
@@ -22,11 +22,11 @@ type policySection struct{ authority *Authority }
 // Export implements settings.Section.
 func (policySection) Export(p *settings.Plan) (settings.Content, error) {
 	d, revision, err := loadPolicy(p)
-	content := settings.Content{Value: d, Lines: d.linesForDiff(), Revision: strconv.FormatUint(revision, 10)}
-	if len(d.Rules) == 0 {
-		content.Marker = "rules: []\n"
-	}
-	return content, err
+	return settings.Content{
+		Value:    d.WithAllFields(),
+		Lines:    d.linesForDiff(),
+		Revision: strconv.FormatUint(revision, 10),
+	}, err
 }
 
 // NewDraft implements settings.Section.
@@ -45,67 +45,77 @@ func (s policySection) NewDraft() settings.Draft {
 			if err != nil {
 				return nil, err
 			}
-			if d, err = s.authority.resolvePatterns(p, given, stored); err != nil {
+
+			d, err = s.authority.resolvePatterns(p, keepOmittedFields(p, src, given, stored), stored)
+			if err != nil {
 				return nil, err
 			}
-			warnOfOmittedFields(p, src, stored)
+			// The limit on patterns applies to the given and the kept fields together.
+			if err := d.Check(); err != nil {
+				return nil, err
+			}
+
 			warnOfLiftedProtections(p, stored, d)
 			return d.linesForDiff(), src.Locate("rules", s.stagePolicy(p, d))
 		},
 		Verify: func(p *settings.Plan, _ *settings.Source) error { return s.warnOfRules(p, d) },
+		Review: func(_ context.Context, p *settings.Plan) error { return p.RefuseNewUnsafe(s.authority.FindUnsafe) },
 	}
 }
 
-// warnOfOmittedFields warns of the access that ends because a document has only other fields of the policy.
-func warnOfOmittedFields(p *settings.Plan, src *settings.Source, old Document) {
-	const maxNamed = 5
-	warn := func(field, what string) {
-		if !src.Has(field) {
-			p.Warnf("this removes %s, because the document omits %s and the access policy is replaced as a whole; "+
-				"to change a part of it, edit and apply the output of flotilla get", what, field)
+// keepOmittedFields returns given with the stored value of each field to which src gives none. It names those that
+// are not empty, because a kept field can leave access open.
+func keepOmittedFields(p *settings.Plan, src *settings.Source, given, stored Document) Document {
+	var kept, emptied []string
+	keeps := func(field, empty string, isSet bool) bool {
+		if src.Has(field) || !isSet {
+			return false
 		}
+		kept = append(kept, field)
+		emptied = append(emptied, field+": "+empty)
+		return true
 	}
-	var who []string
-	for _, rule := range old.Rules {
-		who = append(who, rule.Who...)
+
+	if keeps("rules", "[]", len(stored.Rules) > 0) {
+		given.Rules = stored.Rules
 	}
-	if len(who) > 0 {
-		slices.Sort(who)
-		warn("rules", "all access rules (for "+admin.AbbreviateNames(slices.Compact(who), maxNamed)+")")
+	if keeps("addUpRules", "false", stored.AddUpRules) {
+		given.AddUpRules = true
 	}
-	if len(old.Anonymous.Pull) > 0 {
-		warn("anonymous", "anonymous pulls of "+admin.AbbreviateNames(old.Anonymous.Pull, maxNamed))
+	if keeps("anonymous", "{}", len(stored.Anonymous.Pull) > 0) {
+		given.Anonymous = stored.Anonymous
 	}
-	if l := old.Limits; l.AccountRequests > defaultAccountRequests || l.AddressRequests > defaultAddressRequests ||
-		l.WrongPasswords > defaultWrongPasswords || l.Uploads > defaultUploads {
-		warn("limits", "the raised limits")
+	if keeps("immutable", "[]", len(stored.Immutable) > 0) {
+		given.Immutable = stored.Immutable
 	}
+	if keeps("limits", "{}", stored.Limits != Limits{}) {
+		given.Limits = stored.Limits
+	}
+
+	if len(kept) > 0 {
+		p.Warnf("kept from the stored access policy: %s; to clear, write %s",
+			strings.Join(kept, ", "), strings.Join(emptied, ", "))
+	}
+	return given
 }
 
-// warnOfLiftedProtections warns of the immutable tags, the limits and the denials of old that next lacks. The fields of the
-// policy are replaced together, so a document with only rules drops both.
+// warnOfLiftedProtections warns of the immutable tags and the restrictions of old that next lacks.
 func warnOfLiftedProtections(p *settings.Plan, old, next Document) {
 	for _, im := range old.Immutable {
 		if !im.isKeptBy(next.Immutable) {
-			p.Warnf("this removes a protection: tags [%s] in [%s] are no longer all immutable, so clients and retention rules may move or delete them; "+
-				"to keep it, repeat it under immutable", strings.Join(im.Tags, ", "), strings.Join(im.Repositories, ", "))
+			p.Warnf("this removes a protection: tags [%s] in [%s] are no longer all immutable, "+
+				"so clients and retention rules may move or delete them",
+				strings.Join(im.Tags, ", "), strings.Join(im.Repositories, ", "))
 		}
 	}
+
 	switch {
 	case next.AddUpRules && !old.AddUpRules && len(old.Rules) > 1:
-		p.Warnf("this can widen access: with addUpRules, a rule that allows less no longer restricts later ones, unless it has allow: []")
-	case old.AddUpRules && !next.AddUpRules:
-		p.Warnf("the document omits addUpRules, so only the first matching rule counts, and allow: [] no longer overrides earlier rules")
+		p.Warnf("this can widen access: with addUpRules, a rule that allows less no longer restricts later ones, " +
+			"unless it has allow: []")
+	case old.AddUpRules && !next.AddUpRules && len(next.Rules) > 1:
+		p.Warnf("this can widen access: without addUpRules, allow: [] no longer overrides earlier rules")
 	}
-	warnOfLimit := func(name string, stored, given, fallback float64) {
-		if stored != 0 && given == 0 && stored < fallback {
-			p.Warnf("this removes a protection: limits.%s rises from %v to its default of %v, because the document omits it", name, stored, fallback)
-		}
-	}
-	warnOfLimit("accountRequests", old.Limits.AccountRequests, next.Limits.AccountRequests, defaultAccountRequests)
-	warnOfLimit("addressRequests", old.Limits.AddressRequests, next.Limits.AddressRequests, defaultAddressRequests)
-	warnOfLimit("wrongPasswords", old.Limits.WrongPasswords, next.Limits.WrongPasswords, defaultWrongPasswords)
-	warnOfLimit("uploads", float64(old.Limits.Uploads), float64(next.Limits.Uploads), defaultUploads)
 }
 
 // isKeptBy reports whether rules are certain to protect every tag that im protects.
@@ -161,6 +171,15 @@ func (a *Authority) IsPublicAfter(p *settings.Plan, repo string) (bool, error) {
 	return a.hasNoAccounts(after) || after.policy.allowedActions("", false, repo).includes(Pull), nil
 }
 
+// AnonymousPatterns returns anonymous.pull of the policy in from, which may be a plan.
+func AnonymousPatterns(from settings.Reader) ([]string, error) {
+	d, _, err := loadPolicy(from)
+	if errors.Is(err, errUnreadablePolicy) { // such a policy allows nothing
+		return nil, nil
+	}
+	return d.Anonymous.Pull, err
+}
+
 // ImmutableTags returns Authority.Immutable for the policy in from, which may be a plan. The function
 // reads no settings, so it may be called while the metadata is locked.
 func ImmutableTags(from settings.Reader) (func(repo, tag string) bool, error) {
@@ -185,10 +204,10 @@ func DescribeImmutable(from settings.Reader) ([]string, error) {
 	return Document{Immutable: d.Immutable}.linesForDiff(), nil
 }
 
-// loadPolicy returns the access policy and its revision. It reads the plan's snapshot, so that the commit and
+// loadPolicy returns the access policy and its revision. With a plan as from, the commit and
 // the If-Match check use the same revision.
-func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {
-	records, err := p.List(policyKey)
+func loadPolicy(from settings.Reader) (d Document, revision uint64, err error) {
+	records, err := from.List(policyKey)
 	if err != nil || len(records) == 0 || records[0].Key != policyKey {
 		return d, 0, err
 	}

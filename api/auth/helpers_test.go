@@ -248,7 +248,7 @@ func (n *node) apply(t testing.TB, text string) {
 // applyPolicy applies a document that has only the access policy.
 func (n *node) applyPolicy(t testing.TB, d auth.Document, opts settings.ApplyOptions) (settings.Result, error) {
 	t.Helper()
-	text, err := settings.EncodeYAML(d)
+	text, err := settings.EncodeYAML(d.WithAllFields())
 	if err != nil {
 		t.Fatal(err)
 	}

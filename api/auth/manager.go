@@ -237,6 +237,9 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 	for _, r := range in.Rules {
 		rules = append(rules, Rule(r))
 	}
+	if dryRun {
+		ctx = oci.WithDryRun(ctx, true)
+	}
 	var changes string
 	result, err := settings.Update(ctx, m.authority.settings, m.actorName(), func(p *settings.Plan) error {
 		s, err := m.authority.loadPlannedSnapshot(p)
@@ -261,9 +264,10 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 		for _, warning := range adviseOnTeamRules(s, name, rules) {
 			p.Warnf("%s", warning)
 		}
-		if dryRun || changes == "" {
+		if changes == "" {
 			return nil
 		}
+		m.authority.refuseNewUnsafe(p)
 		return stageTeam(p, s, name, &teamRecord{Folder: t.record.Folder, Admins: t.record.Admins, Rules: rules})
 	})
 	if err != nil {

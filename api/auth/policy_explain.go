@@ -3,7 +3,6 @@ package auth
 import (
 	"fmt"
 	"slices"
-	"strings"
 )
 
 // RulesAbout returns the rules that name the account, formatted as in Diff. Rules remain when an
@@ -108,33 +107,10 @@ func adviseOnRule(d Document, i int) (warnings []string) {
 	if slices.Contains(r.Allow, Push.String()) && !slices.Contains(r.Allow, Pull.String()) {
 		warnings = append(warnings, fmt.Sprintf("rules[%d]: allows push without pull; most clients check what exists before they push, and will fail", i))
 	}
-	if d.AddUpRules {
-		if j := slices.IndexFunc(d.Rules, func(other Rule) bool { return len(other.Allow) == 0 && other.shadows(r) }); j >= 0 && len(r.Allow) > 0 {
-			warnings = append(warnings, fmt.Sprintf("rules[%d]: never applies: rules[%d] denies everything that it matches, and with addUpRules the order does not count", i, j))
-		}
-		return warnings
-	}
-	if len(r.Allow) == 1 && r.Allow[0] == Admin.String() {
+	if !d.AddUpRules && len(r.Allow) == 1 && r.Allow[0] == Admin.String() {
 		warnings = append(warnings, fmt.Sprintf("rules[%d]: allows only admin; later rules do not add pull or push for these accounts", i))
 	}
-	if j := slices.IndexFunc(d.Rules[:i], func(before Rule) bool { return before.shadows(r) }); j >= 0 {
-		warnings = append(warnings, fmt.Sprintf("rules[%d]: never applies: rules[%d] comes first and matches everything that it matches", i, j))
-	}
 	return warnings
-}
-
-// shadows reports whether r matches every account and repository that other matches. It recognises
-// only identical patterns and "**", so it can miss cases.
-func (r Rule) shadows(other Rule) bool {
-	includesAll := func(texts, subset []string, wildcard string) bool {
-		return slices.Contains(texts, wildcard) ||
-			!slices.ContainsFunc(subset, func(text string) bool { return !slices.Contains(texts, text) })
-	}
-	wildcard := anyAccount
-	if len(r.Allow) > 0 && slices.ContainsFunc(other.Who, func(entry string) bool { return strings.HasPrefix(entry, teamPrefix) }) {
-		wildcard = "" // "*" grants nothing to the robots of teams
-	}
-	return includesAll(r.Who, other.Who, wildcard) && includesAll(r.Repositories, other.Repositories, "**")
 }
 
 // String formats the rule as one line.

@@ -14,14 +14,12 @@ func TestAdvice(t *testing.T) {
 	bare.apply(t, "rules: []") // so that no document lifts a protection, which is another warning
 	for text, want := range map[string]string{
 		housePolicy: "",
-		`rules: [{who: [root], repositories: [a], allow: [pull]}]`:                                                           "root is an administrator",
-		`rules: [{who: [anne], repositories: [a], allow: [pull]}]`:                                                           "rules[0]: there is no account anne",
-		`rules: [{who: [ann], repositories: [a], allow: [push]}]`:                                                            "push without pull",
-		`rules: [{who: [ann], repositories: ["**"], allow: [admin]}]`:                                                        "allows only admin",
-		`rules: [{who: ["*"], repositories: ["**"], allow: [pull]}, {who: [ann], repositories: ["a/**"], allow: [pull]}]`:    "rules[1]: never applies: rules[0]",
-		`rules: [{who: [bob], repositories: ["**"], allow: [pull]}, {who: [ann, bob], repositories: ["a"], allow: [pull]}]`:  "",
-		`rules: [{who: ["*"], repositories: ["a"], allow: [pull]}, {who: [ann], repositories: ["a", "b"], allow: [pull]}]`:   "",
-		`rules: [{who: [ann], repositories: ["a", "b"], allow: [pull]}, {who: [ann], repositories: ["b"], allow: [delete]}]`: "rules[1]: never applies",
+		`rules: [{who: [root], repositories: [a], allow: [pull]}]`:                                                          "root is an administrator",
+		`rules: [{who: [anne], repositories: [a], allow: [pull]}]`:                                                          "rules[0]: there is no account anne",
+		`rules: [{who: [ann], repositories: [a], allow: [push]}]`:                                                           "push without pull",
+		`rules: [{who: [ann], repositories: ["**"], allow: [admin]}]`:                                                       "allows only admin",
+		`rules: [{who: [bob], repositories: ["**"], allow: [pull]}, {who: [ann, bob], repositories: ["a"], allow: [pull]}]`: "",
+		`rules: [{who: ["*"], repositories: ["a"], allow: [pull]}, {who: [ann], repositories: ["a", "b"], allow: [pull]}]`:  "",
 	} {
 		d, err := auth.ParseDocument([]byte(text))
 		if err != nil {

@@ -73,8 +73,7 @@ func compareWho(earlier *compiledRule, earlierWho, laterWho []string, subjectOf 
 	return isWider, isSame
 }
 
-// describeHiddenRules returns warnings for the author of d. They leave out the rules of which adviseOnRule
-// says that they never apply.
+// describeHiddenRules returns warnings for the author of d.
 func describeHiddenRules(d Document, team string, subjectOf func(name string) ruleSubject) (warnings []string) {
 	if d.AddUpRules {
 		return nil
@@ -84,9 +83,6 @@ func describeHiddenRules(d Document, team string, subjectOf func(name string) ru
 		advice = "put the rule that allows more first"
 	}
 	for h := range findHiddenRules(d.Rules, team, subjectOf) {
-		if d.Rules[h.earlier].shadows(d.Rules[h.later]) {
-			continue
-		}
 		if len(warnings) == maxHiddenRuleWarnings {
 			return append(warnings, "further rules shadow later ones")
 		}

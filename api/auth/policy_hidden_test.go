@@ -34,6 +34,7 @@ func (n *node) setGroups(t *testing.T, name string, groups ...string) {
 
 func TestWarningsOfHiddenRules(t *testing.T) {
 	n := house(t)
+	n.apply(t, "{}") // so that no warning names the kept fields
 	n.setGroups(t, "ann", "guests", "developers", "auditors")
 	rule := func(who, repositories, allow string) string {
 		return `{who: ["` + who + `"], repositories: ["` + repositories + `"], allow: [` + allow + `]}`
@@ -60,9 +61,6 @@ func TestWarningsOfHiddenRules(t *testing.T) {
 		"an exception from all":   {[]string{guestsPull, rule("*", "lib/**", "pull, push")}, "", ""},
 	} {
 		applied := n.applyRules(t, "", row.rules...)
-		if strings.Contains(applied, "removes a protection") { // of the house's policy
-			applied = n.applyRules(t, "", row.rules...)
-		}
 		for got, want := range map[string]string{"apply: " + applied: row.apply, "status: " + strings.Join(n.Notes(), "\n"): row.status} {
 			if (want == "" && !strings.HasSuffix(got, ": ")) || !strings.Contains(got, want) {
 				t.Errorf("%s: got %q, want %q", name, got, want)
@@ -77,7 +75,7 @@ func TestRulesAddUpOnlyOnRequest(t *testing.T) {
 	n.setGroups(t, "bob", "developers")
 	ann, bob := basic("ann", annPassword), basic("bob", bobPassword)
 	rules := []string{auditorsAudit, guestsPull, developersPush, `{who: ["group:guests"], repositories: ["lib/secret"], allow: []}`}
-	n.applyRules(t, "", rules...)
+	n.applyRules(t, "", rules[:3]...)
 	wantErr(t, "the first match", n.may(ann, "lib/a", auth.Pull), oci.ErrDenied)
 
 	if got := n.applyRules(t, "addUpRules: true", rules...); !strings.Contains(got, "widen access") || strings.Contains(got, "hides") || len(n.Notes()) > 0 {
@@ -99,10 +97,7 @@ func TestRulesAddUpOnlyOnRequest(t *testing.T) {
 		t.Errorf("the export: %s, %v", text, err)
 	}
 
-	if got := n.applyRules(t, "addUpRules: true", developersPush, `{who: ["*"], repositories: ["**"], allow: []}`); !strings.Contains(got, "rules[0]: never applies") {
-		t.Errorf("a denial of everything: %q", got)
-	}
-	if got := n.applyRules(t, "", developersPush); !strings.Contains(got, "omits addUpRules") {
-		t.Errorf("a document without the option: %q", got)
+	if got := n.applyRules(t, "addUpRules: false", developersPush, guestsPull); !strings.Contains(got, "without addUpRules") {
+		t.Errorf("turning the option off: %q", got)
 	}
 }

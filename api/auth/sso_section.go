@@ -67,6 +67,30 @@ func (l *loginSettings) allowsLogin(name string, groups []string) bool {
 	return len(l.Who) == 0 || l.who.matches(ruleSubject{name: name, groups: groups})
 }
 
+// findUnrestrictedLogin returns the section "login" if it has no field "who". Each rule that grants something to
+// every account is an entry too, because a new one gives more to the strangers whom such a section admits.
+func (s *snapshot) findUnrestrictedLogin() []settings.UnsafeEntry {
+	if s.login == nil || s.login.isBroken || len(s.login.Who) > 0 {
+		return nil
+	}
+
+	entry := settings.UnsafeEntry{
+		Identity: strings.Join(describeLogin(s.login.Login), "\n"),
+		Path:     "login",
+		Message: `login.who is missing, so everyone whom the identity provider accepts gets an account: ` +
+			`list who may log in, such as ["group:staff"] or ["*@example.com"], or write ["*"] for everyone`,
+	}
+	entries := []settings.UnsafeEntry{entry}
+
+	for _, r := range s.document.Rules {
+		if len(r.Allow) > 0 && slices.Contains(r.Who, anyAccount) {
+			entry.Identity = "login: " + r.String()
+			entries = append(entries, entry)
+		}
+	}
+	return entries
+}
+
 const privateGoogleAccountsWarning = `login.who admits by the pattern of an address, but a private Google account can have an address of your domain, ` +
 	`and keep it after its owner has left; set groups: hd, and write who: ["group:DOMAIN"] instead`
 
@@ -106,7 +130,7 @@ func CheckLogin(src *settings.Source, l admin.Login) error {
 	c.checkEach("login.scopes", l.Scopes, checkOAuthScope)
 	c.checkEach("login.who", l.Who, func(entry string) error { return checkAdmissionEntry(entry, l.Name) })
 	if l.Who != nil && len(l.Who) == 0 {
-		c.addProblem("login.who", "is empty; omit it to admit everyone whom the provider accepts")
+		c.addProblem("login.who", `is empty; write ["*"] to admit everyone whom the provider accepts`)
 	}
 	c.checkEach("login.admins", l.Admins, func(group string) error {
 		if strings.HasPrefix(group, groupPrefix) {
@@ -245,9 +269,6 @@ func (a *Authority) stageLogin(p *settings.Plan, wanted admin.Login) (lines []st
 		}
 	}
 	rec.Secret = ""
-	if len(old.Who) > 0 && len(rec.Who) == 0 {
-		p.Warnf("this widens access: login.who %s is dropped, so every user of the identity provider can log in", formatList(old.Who))
-	}
 	if rec.Issuer != old.Issuer || rec.CA != old.CA {
 		p.AfterCommit(a.warnIfProviderFails)
 	}
@@ -308,9 +329,6 @@ func (a *Authority) verifyLoginChanges(p *settings.Plan) error {
 	}
 	if shutOut > 0 {
 		p.Warnf("accounts of the identity provider whose passwords and sessions stop working: %d; they stay stored, and work again if you undo this", shutOut)
-	}
-	if after.login != nil && len(after.login.Who) == 0 && slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return len(r.Allow) > 0 && slices.Contains(r.Who, anyAccount) }) {
-		p.Warnf(`everyone whom %s accepts gets an account, and with it the rules for "*"; login.who can restrict that`, after.login.Issuer)
 	}
 	if after.login.admitsPrivateGoogleAccounts() {
 		p.Warnf(privateGoogleAccountsWarning)

@@ -79,8 +79,11 @@ func (m *ssoMesh) startNode(sealer gcmSealer) *node {
 	return newNode(m.t, m.store, m.clock, func(cfg *auth.Config) { cfg.Sealer, cfg.PublicURL = sealer, "https://registry.example" })
 }
 
-// section returns the section "login", with more fields.
+// section returns the section "login", with more fields. It admits everyone, unless they say who.
 func (m *ssoMesh) section(more string) string {
+	if !strings.Contains(more, "who:") {
+		more = `who: ["*"], ` + more
+	}
 	return fmt.Sprintf("login: {issuer: %q, client: %s, secret: %q, ca: %q, groups: groups, admins: [platform], %s}",
 		m.provider.URL, idptest.ClientID, idptest.ClientSecret, m.provider.CA, more)
 }
@@ -759,7 +762,7 @@ func TestLoginSection(t *testing.T) {
 		m.mustApply(strings.Replace(m.section(""), idptest.ClientSecret, "wrong", 1))
 		m.wantPush("with it again", password, nil)
 		m.refusesAt(m.second, m.authorize(nil), oci.ErrUnavailable, "client ID and secret")
-		if _, warnings := m.mustApply(fmt.Sprintf("login: {issuer: %s/, client: a, ca: %q}", m.provider.URL, m.provider.CA)); !strings.Contains(warnings, "nobody can log in") || !strings.Contains(warnings, "secret is dropped") {
+		if _, warnings := m.mustApply(fmt.Sprintf("login: {issuer: %s/, client: a, who: ['*'], ca: %q}", m.provider.URL, m.provider.CA)); !strings.Contains(warnings, "nobody can log in") || !strings.Contains(warnings, "secret is dropped") {
 			t.Errorf("an issuer with a trailing slash warns %q", warnings)
 		}
 		// The warning has the same cause, unless a slow machine has used up its short timeout.

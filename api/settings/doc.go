@@ -11,6 +11,7 @@
 //	document.go    the configuration document: all sections in one plan
 //	patterns.go    repository patterns of rules, which are resolved when they are written
 //	unmatched.go   warnings of patterns that match no repository
+//	unsafe.go      entries that a change must not bring about, but that stay once they are stored
 //	yaml.go        the strict YAML decoder, which reports problems with their lines
 //	limits.go      the sizes of a document and of its changes
 //	references.go  reading a document from a file, with the secrets that it refers to

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Section is a part of the configuration document that is replaced as a whole.
+// Section is a part of the configuration document that has a revision of its own.
 type Section interface {
 	// Export returns the section's current settings.
 	Export(p *Plan) (Content, error)
@@ -28,10 +28,6 @@ type Content struct {
 	Value    any      // encodes as a YAML mapping of the section's fields; nil if there are none
 	Lines    []string // one line for each entry, for Diff
 	Revision string   // changes with the content; has no hyphens or quotes
-
-	// Marker is an empty field in YAML, which an export with other sections gets. It keeps this
-	// section present, and so replaced, if an operator deletes all its other fields.
-	Marker string
 }
 
 // Draft is a Section as a submitted document gives it.
@@ -55,7 +51,7 @@ type Document struct {
 	Store Store
 	// Sections are staged in order, so a section can depend on the ones before it. Revisions are
 	// compared by position, so released sections keep their places. A document without any field
-	// replaces the first section.
+	// is staged as the first section.
 	Sections []Section
 }
 
@@ -63,8 +59,6 @@ type Document struct {
 func (d Document) Export() (text []byte, etag string, err error) {
 	p := NewPlan(d.Store)
 	var revisions []string
-	var markers []byte
-	sections := 0
 	for _, section := range d.Sections {
 		content, err := section.Export(p)
 		if err != nil {
@@ -81,11 +75,6 @@ func (d Document) Export() (text []byte, etag string, err error) {
 		if string(encoded) != emptyDocument {
 			text = append(text, encoded...)
 		}
-		markers = append(markers, content.Marker...)
-		sections++
-	}
-	if sections > 1 {
-		text = append(markers, text...)
 	}
 	if text == nil {
 		text = []byte(emptyDocument)
@@ -134,6 +123,7 @@ func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (ch
 	}
 	stage := func(p *Plan) (err error) {
 		p.options = opts
+		p.source = src
 		changes, err = d.stageDrafts(ctx, p, src, drafts, opts.IfMatch)
 		return err
 	}

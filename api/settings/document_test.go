@@ -271,8 +271,8 @@ func (unencodable) MarshalYAML() (any, error) { return nil, errInjected }
 func TestExportJoinsSectionsAndRevisions(t *testing.T) {
 	empty := fixedSection{}
 	plain := fixedSection{content: settings.Content{Value: map[string][]int{"b": {2}}, Revision: "2"}}
-	marked := fixedSection{content: settings.Content{Value: map[string]int{"a": 1}, Revision: "1", Marker: "m: []\n"}}
-	fieldless := fixedSection{content: settings.Content{Value: struct{}{}, Revision: "0", Marker: "m: []\n"}}
+	first := fixedSection{content: settings.Content{Value: map[string]int{"a": 1}, Revision: "1"}}
+	fieldless := fixedSection{content: settings.Content{Value: struct{}{}, Revision: "0"}}
 	for _, tc := range []struct {
 		name               string
 		sections           []settings.Section
@@ -280,10 +280,10 @@ func TestExportJoinsSectionsAndRevisions(t *testing.T) {
 	}{
 		{"nothing stored", []settings.Section{empty, empty}, "{}\n", `""`},
 		{"empty sections around one", []settings.Section{empty, plain, empty, empty}, "b:\n  - 2\n", `"-2"`},
-		{"marked section alone", []settings.Section{marked, empty}, "a: 1\n", `"1"`},
-		{"marked section and another", []settings.Section{marked, empty, plain}, "m: []\na: 1\nb:\n  - 2\n", `"1--2"`},
+		{"one section", []settings.Section{first, empty}, "a: 1\n", `"1"`},
+		{"two sections", []settings.Section{first, empty, plain}, "a: 1\nb:\n  - 2\n", `"1--2"`},
 		{"section without fields alone", []settings.Section{fieldless}, "{}\n", `"0"`},
-		{"section without fields and another", []settings.Section{fieldless, plain}, "m: []\nb:\n  - 2\n", `"0-2"`},
+		{"section without fields and another", []settings.Section{fieldless, plain}, "b:\n  - 2\n", `"0-2"`},
 	} {
 		text, etag := mustExport(t, settings.Document{Sections: tc.sections})
 		if text != tc.wantText || etag != tc.wantETag {

@@ -20,6 +20,7 @@ type Plan struct {
 	store     Store
 	actor     string
 	options   ApplyOptions
+	source    *Source             // the document that is applied; nil for a plan that has another origin
 	snapshots map[string][]Record // by prefix
 	staged    map[string]Change   // by key
 	warnings  []string
@@ -136,6 +137,14 @@ func (p *Plan) ListStored(prefix string) (snapshot []Record, err error) {
 	}
 	return snapshot, nil
 }
+
+// Stored returns the settings as the plan has read them, without its staged changes.
+func (p *Plan) Stored() Reader { return storedSettings{p} }
+
+type storedSettings struct{ plan *Plan }
+
+// List implements Reader.
+func (s storedSettings) List(prefix string) ([]Record, error) { return s.plan.ListStored(prefix) }
 
 // Stage adds changes to the plan. A second change of a key replaces the value and keeps the first
 // change's condition, which is the one that refers to the store.

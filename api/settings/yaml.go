@@ -65,7 +65,7 @@ func parseRoot(text string) (*yaml.Node, error) {
 	dec := yaml.NewDecoder(strings.NewReader(text))
 	var doc yaml.Node
 	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || (err == nil && len(doc.Content) != 1) {
-		return nil, errors.New("the document is empty; write {} for a policy that allows nothing")
+		return nil, errors.New("the document is empty; write {} for one that changes nothing")
 	} else if err != nil {
 		return nil, textfile.ExplainYAML(text, err)
 	}
@@ -132,8 +132,13 @@ func (s *Source) formatProblem(p Problem) string {
 	if p.Path != "" {
 		text = p.Path + ": " + text
 	}
-	if line := s.findLine(p.Path); line > 0 {
-		text = "line " + strconv.Itoa(line) + ": " + text
+	return s.prefixLine(p.Path, text)
+}
+
+// prefixLine puts the line of the field at path before text, if the document has that field.
+func (s *Source) prefixLine(path, text string) string {
+	if line := s.findLine(path); line > 0 {
+		return "line " + strconv.Itoa(line) + ": " + text
 	}
 	return text
 }

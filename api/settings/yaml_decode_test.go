@@ -110,7 +110,7 @@ func TestEachMistakeIsOneProblem(t *testing.T) {
 		hidden     = "line 1: hook.(hidden): " + hookFields + ", and a password with punctuation needs quotes"
 	)
 	for text, want := range map[string]string{
-		"":                            "the document is empty; write {} for a policy that allows nothing",
+		"":                            "the document is empty; write {} for one that changes nothing",
 		"text: [":                     "line 1: did not find expected node content",
 		"text: a\n---\ntext: b\n```":  "line 4: remove the fence of the Markdown code block",
 		"text: a\ntext: b":            "line 2: text: appears twice; merge the two into one",

@@ -49,7 +49,7 @@ func (noRepositories) Repositories(context.Context, metadata.Page, func(string) 
 
 // Sections returns the mirror's sections of the configuration document: upstreams, then syncs.
 func (m *Mirror) Sections() []settings.Section {
-	return []settings.Section{settings.ListSection("upstreams", m.upstreams), m.syncs.Section()}
+	return []settings.Section{m.upstreams.Section(), m.syncs.Section()}
 }
 
 // UpstreamRevisions returns the revision of each upstream's settings, by folder.

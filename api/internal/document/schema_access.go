@@ -93,7 +93,7 @@ func describeLoginSection() sectionSchema {
 		"login.name":   {Text: "The claim that becomes the account's name. The default is email, which must be verified."},
 		"login.groups": {Text: "The claim that lists groups, such as groups or realm_access/roles."},
 		"login.scopes": {Text: "Scopes to request beside openid. The default is email, profile, and groups if needed and offered."},
-		"login.who":    {Text: "Who may log in, as in a rule: group:staff or *@example.com. The default is everyone whom the provider accepts."},
+		"login.who":    {Text: "Who may log in, as in a rule: group:staff or *@example.com. Required; * admits everyone whom the provider accepts."},
 		"login.admins": {Text: "Groups whose members are administrators."},
 
 		"login.trustNames": {Text: "Accept an address as a name without email_verified. Set it only if users cannot edit that claim."},

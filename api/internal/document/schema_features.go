@@ -106,7 +106,7 @@ func describeSignerSection(check func(admin.Signer) error) sectionSchema {
 		"signers.issuer":      {Text: "For an identity instead of keys: the exact OIDC issuer in its certificates."},
 		"signers.subject":     {Text: "The workflow or account that signs. A final * matches any ending."},
 		"signers.source":      {Text: "The repository for which the workflow ran, as certificates name it. A final * matches any ending. The default is the subject's repository."},
-		"signers.sourceRef":   {Text: "The Git ref of the code that was built, such as refs/tags/v1. A final * matches any ending. The default is every ref."},
+		"signers.sourceRef":   {Text: "The Git ref of the code that was built, such as refs/tags/v1. A final * matches any ending. Required if the workflow is outside source; * accepts every ref."},
 		"signers.trustedRoot": {Text: "Sigstore's trusted root in JSON, or up to 4 on lines of their own, as gh attestation trusted-root prints them."},
 	})
 }

@@ -87,6 +87,7 @@ const (
 	Retention          Code = "retention"
 	Webhooks           Code = "webhooks"
 	Signing            Code = "signing"
+	SettingsUnsafe     Code = "settings-unsafe"
 	Blocks             Code = "blocks"
 	BlockedRunning     Code = "blocked-running"
 	BlockedTags        Code = "blocked-tags"
@@ -211,6 +212,8 @@ var Kinds = []Kind{
 	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}},
 	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "the mesh would tolerate more failures with other voters", More: seeStatus},
 	{Code: ZoneSpelling, Severity: warning, Scope: wholeMesh, Summary: "names of zones differ only in case", More: seeNodes},
+	{Code: SettingsUnsafe, Severity: warning, Scope: wholeMesh, More: seeStatus,
+		Summary: "a stored setting gives other access than it seems to"},
 	{Code: IssuerKeys, Severity: warning, Scope: wholeMesh, Summary: "the keys of a trusted issuer cannot be fetched", More: seeStatus},
 	{Code: NodeSSO, Severity: warning, Scope: node, Summary: "single sign-on needs attention", More: seeStatus},
 	{Code: SSO, Severity: warning, Scope: wholeMesh, Summary: "single sign-on needs attention", More: seeStatus},

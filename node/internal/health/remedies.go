@@ -115,6 +115,9 @@ func (k Kind) Remedy() string {
 			"or compare the nodes' tags and replace the wrong node"
 	case ZoneSpelling:
 		return "give the nodes of one zone the same --zone"
+	case SettingsUnsafe:
+		return "correct the entry as the message says, with flotilla get --all and flotilla apply, " +
+			"or with flotilla team rules set; until then it keeps its meaning"
 	case IssuerKeys:
 		return "let the nodes reach the issuer, or put its keys into the section trust of the configuration document"
 	case NodeSSO:
@@ -145,7 +148,7 @@ func (k Kind) Remedy() string {
 	case Webhooks:
 		return "repair the receiver or correct the webhook, as flotilla webhook status says, then check it with flotilla webhook test"
 	case Signing:
-		return "correct the signers that are named, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
+		return "keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
 	case Blocks:
 		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
 	case BlockedRunning:

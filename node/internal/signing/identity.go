@@ -158,5 +158,5 @@ func adviseSource(source string) string {
 	if checkSource(source) != nil || strings.HasSuffix(source, "*") {
 		return fmt.Sprintf("no signer can name exactly %.500q", source)
 	}
-	return fmt.Sprintf("if you trust it, add source: %q to the signer", source)
+	return fmt.Sprintf("if you trust it, add source: %q to the signer, and a sourceRef", source)
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // anyRef is the sourceRef of a signer that is meant to accept every ref.
@@ -28,8 +29,18 @@ func hasRefOnlyInSubject(spec admin.Signer) bool {
 	return spec.SourceRef == "" && subjectWithRef.MatchString(spec.Subject)
 }
 
-// describeMisleadingSigner returns a warning if a signer does not mean what it seems to, or else "". The warning names no
-// repository, because every account may read the status.
+// FindUnsafe is the settings.UnsafeFinder for signers.
+func FindUnsafe(from settings.Reader) (entries []settings.UnsafeEntry, err error) {
+	signers, err := loadSigners(from, nil)
+	for _, s := range signers {
+		if message := describeMisleadingSigner(s.Signer); message != "" {
+			entries = append(entries, settings.UnsafeEntry{Identity: s.describe(), Path: "signers", Message: message})
+		}
+	}
+	return entries, err
+}
+
+// describeMisleadingSigner returns a message if a signer does not mean what it seems to, or else "".
 func describeMisleadingSigner(spec admin.Signer) string {
 	name := "the signer " + spec.Name
 	switch {
@@ -43,14 +54,15 @@ func describeMisleadingSigner(spec admin.Signer) string {
 		return name + " accepts nothing, because * is the only wildcard in a sourceRef: write one such as refs/tags/v*"
 	case isOnGitHub(spec) && limitsRef(spec) && !strings.HasPrefix(spec.SourceRef, "refs"):
 		return name + " accepts nothing, because GitHub's refs begin with refs/: write a sourceRef such as refs/heads/main"
-	case hasRefOnlyInSubject(spec) && isOtherRepository(spec.Source, spec.Subject):
-		return name + " accepts builds of every branch and pull request, because the ref in its subject is that of the called workflow: " + sourceRefAdvice
+	case spec.SourceRef == "" && isOtherRepository(spec.Source, spec.Subject):
+		return name + " accepts builds of every branch and pull request, " +
+			"because its subject does not limit the ref of its source: " + sourceRefAdvice
 	}
 	return ""
 }
 
 // mayAcceptOwnBranches reports whether a signer's limit on the ref holds only if its workflow is not reusable. On GitHub, a
-// branch can call a workflow of its own repository at a tag. Most such signers are right, so the status does not warn of them.
+// branch can call a workflow of its own repository at a tag. Most such signers are right, so they are accepted.
 func mayAcceptOwnBranches(spec admin.Signer) bool {
 	return isOnGitHub(spec) && hasRefOnlyInSubject(spec) && !isOtherRepository(spec.Source, spec.Subject)
 }

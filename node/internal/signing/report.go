@@ -112,21 +112,10 @@ func (v *Verifier) listCoveredRepositories(ctx context.Context, p policy) (repos
 	return repos, err
 }
 
-// Warnings returns the lines for the status.
-func (v *Verifier) Warnings() []string {
+// Warnings says where rules are not enforced, as after a restore or an enrolment. The lines name no rule, because
+// every account may read the status.
+func (v *Verifier) Warnings() (lines []string) {
 	p, _ := v.currentPolicy() // a policy that cannot be read refuses every tag
-	lines := v.describeUnenforcedRules(p)
-	for _, s := range p.signers {
-		if warning := describeMisleadingSigner(s.Signer); warning != "" {
-			lines = append(lines, warning)
-		}
-	}
-	return lines
-}
-
-// describeUnenforcedRules says where rules are not enforced, as after a restore or an enrolment. The lines name no rule,
-// because every account may read the status.
-func (v *Verifier) describeUnenforcedRules(p policy) (lines []string) {
 	if len(p.rules) == 0 {
 		return nil
 	}

@@ -70,17 +70,13 @@ func (s reviewedSection) NewDraft() settings.Draft {
 	return draft
 }
 
-// storedSettings reads a plan without its staged changes.
-type storedSettings struct{ plan *settings.Plan }
-
-// List implements settings.Reader.
-func (s storedSettings) List(prefix string) ([]settings.Record, error) {
-	return s.plan.ListStored(prefix)
-}
-
 // reviewPlan refuses a changed policy that cannot be enforced, and warns of the existing tags that fail it.
 func (v *Verifier) reviewPlan(ctx context.Context, plan *settings.Plan) error {
-	before, err := loadPolicy(storedSettings{plan}, nil)
+	if err := plan.RefuseNewUnsafe(FindUnsafe); err != nil {
+		return err
+	}
+
+	before, err := loadPolicy(plan.Stored(), nil)
 	if err != nil {
 		return err
 	}
@@ -124,13 +120,10 @@ func (signerKind) List(plan *settings.Plan) ([]admin.Signer, error) {
 }
 
 // Normalize implements settings.Kind.
-func (signerKind) Normalize(plan *settings.Plan, spec admin.Signer) (admin.Signer, error) {
+func (signerKind) Normalize(_ *settings.Plan, spec admin.Signer) (admin.Signer, error) {
 	s, err := compileSigner(spec, rootCache{})
 	if err != nil {
 		return spec, err
-	}
-	if warning := describeMisleadingSigner(spec); warning != "" {
-		plan.Warnf("%s", warning)
 	}
 	return s.Signer, nil
 }

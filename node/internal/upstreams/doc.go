@@ -5,6 +5,7 @@
 //	patterns.go  repository patterns in the mesh's names
 //	store.go     reading, adding and removing upstreams, as a settings.Kind
 //	edit.go      replacing an upstream or some of its fields, and warnings of wider access
+//	exposure.go  the refusal to give anonymous clients all private images of an upstream
 //	validate.go  the checks of an upstream's settings
 //	wildcard.go  the upstream "*", which serves every name that nothing else claims
 //	takeover.go  taking a registry over, its old names, and setting it offline

@@ -60,8 +60,9 @@ func (memorySettings) ListRepositories() ([]string, error) { return nil, errors.
 func (s memorySettings) Version() uint64            { return s.memoryMesh.version }
 func (s memorySettings) Sync(context.Context) error { return nil }
 
-func (s memorySettings) List(string) ([]settings.Record, error) {
-	return slices.Collect(maps.Values(s.memoryMesh.records)), nil
+func (s memorySettings) List(prefix string) ([]settings.Record, error) {
+	isOther := func(r settings.Record) bool { return !strings.HasPrefix(r.Key, prefix) }
+	return slices.DeleteFunc(slices.Collect(maps.Values(s.memoryMesh.records)), isOther), nil
 }
 
 func (s memorySettings) Change(_ context.Context, _ string, changes ...settings.Change) (bool, error) {

@@ -76,8 +76,7 @@ func (s *Store) Warnings() (lines []string) {
 			lines = append(lines, "the take-over of "+u.Host+" is not finished: some of its layers may have only one copy; start the members that are down")
 		}
 		if h.IsLoginUnexpected {
-			lines = append(lines, fmt.Sprintf("clients without a login cannot pull images of %s, and bypass the mesh or fail: add %q to anonymous.pull in the access policy, "+
-				"or run %s --expect-login", u.Host, u.LocalName("**"), u.setCommand()))
+			lines = append(lines, u.describeUnexpectedLogin())
 		}
 		if left := time.Until(h.CertificateExpires); !h.CertificateExpires.IsZero() && left < certificateWarningPeriod {
 			verb := "expires"
@@ -90,4 +89,14 @@ func (s *Store) Warnings() (lines []string) {
 	}
 	slices.Sort(lines)
 	return lines
+}
+
+// describeUnexpectedLogin returns the warning for Health.IsLoginUnexpected. It never advises to publish private images.
+func (u *Upstream) describeUnexpectedLogin() string {
+	advice := fmt.Sprintf("add %q to anonymous.pull in the access policy, or run", u.LocalName("**"))
+	if MirrorsAllPrivateImages(u.Spec()) {
+		advice = "let them log in, and run"
+	}
+	return fmt.Sprintf("clients without a login cannot pull images of %s, and bypass the mesh or fail: %s %s --expect-login",
+		u.Host, advice, u.setCommand())
 }

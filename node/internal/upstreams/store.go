@@ -194,10 +194,15 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 	} else {
 		err = s.table.Put(p, folder, next)
 	}
-	if err == nil && s.cfg.Advise != nil {
+	if err != nil {
+		return err
+	}
+
+	p.AfterStaging(func() error { return p.RefuseNewUnsafe(FindUnsafe) })
+	if s.cfg.Advise != nil {
 		p.AfterStaging(func() error { return s.cfg.Advise(p, spec, folder) })
 	}
-	return err
+	return nil
 }
 
 // Delete implements settings.Kind; it uses only the Host. While images of the upstream remain, a

@@ -28,12 +28,11 @@ const applyHelp = `Apply a configuration document. To change the configuration, 
     $EDITOR mesh.yaml
     flotilla apply -f mesh.yaml
 
-The sections are the access policy (rules, addUpRules, anonymous, immutable and limits
-together), accounts, robots, teams, login, trust, tokenServer, upstreams, syncs, pins,
-sitePins, retention, quotas, signers, require, scanning, webhooks, bucket and settings.
+The sections are rules, addUpRules, anonymous, immutable and limits, which form the
+access policy, and accounts, robots, teams, login, trust, tokenServer, upstreams, syncs,
+pins, sitePins, retention, quotas, signers, require, scanning, webhooks, bucket and settings.
 A section that is present replaces the current one completely; an omitted section is not
 changed. "pins: []" removes all pins, whereas "pins:" alone keeps them, with a warning.
-The document "{}" clears the access policy.
 
 The document is validated first, and is then applied completely or not at all. The
 command prints the changes; a second run makes none. With --dry-run it changes nothing.
@@ -199,14 +198,17 @@ revision, which lets apply detect a concurrent change.
 	return c
 }
 
-func printDocumentAsJSON(out io.Writer, text []byte, allSections bool) (err error) {
-	var document any
-	if allSections {
-		err = yaml.Unmarshal(text, &document)
-	} else {
-		document, err = auth.ParseDocument(text)
+func printDocumentAsJSON(out io.Writer, text []byte, allSections bool) error {
+	if !allSections {
+		policy, err := auth.ParseDocument(text)
+		if err != nil {
+			return err
+		}
+		return json.NewEncoder(out).Encode(policy.WithAllFields())
 	}
-	if err != nil {
+
+	var document any
+	if err := yaml.Unmarshal(text, &document); err != nil {
 		return err
 	}
 	return json.NewEncoder(out).Encode(document)

@@ -93,7 +93,7 @@ upstreams:
   - {host: hub.test, url: %q, username: acme, password: %q}
   - {host: mutual.test, offline: true, clientCert: %q, clientKey: %q}
 webhooks: [{name: deploy, url: %q, secret: %q, secretHeader: X-Token}]
-login: {issuer: %q, client: flotilla, secret: %q, ca: %q}
+login: {issuer: %q, client: flotilla, secret: %q, ca: %q, who: ["*"]}
 `, plant("password"), echo.URL, plant("upstream password"), encodeCertificate(clientCert), plantKey("client key", encodeKey(clientCert)),
 		hookURL, plant("webhook secret"), provider.URL, plant("client secret"), provider.CA))
 	secrets["password hash"] = "$2a$"

@@ -176,6 +176,12 @@ func listSettingRemedies() []remedyRow {
 			corrected := strings.Replace(a.run("get").stdout, "docker.io/alpine", "docker.io/library/alpine", 1)
 			a.followAdvice(code, "apply + -f "+a.saveFile(corrected))
 		}},
+		{"settings-unsafe", "an upstream of an earlier version", func(a *operatedNode, code string) {
+			a.run("upstream add hub.test --offline --password-stdin --user ann --url " + startUpstream(a.t).URL)
+			a.storeUnchecked("auth/policy", `{"anonymous":{"pull":["**"]}}`)
+			a.run("apply -f " + a.saveFile(a.run("get --all").stdout))
+			a.followAdvice(code, "upstream set hub.test --allow + library/*")
+		}},
 		{"apply-differs", "a command", func(a *operatedNode, code string) {
 			a.Stop()
 			a.cfg.Apply = a.saveFile("quotas: [{repositories: [app], bytes: 1GiB}]")

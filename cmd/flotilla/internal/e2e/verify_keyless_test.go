@@ -31,9 +31,14 @@ func newKeylessRegistry(t *testing.T) keylessRegistry {
 // applySigner makes the tag stable need a signature by an identity with these fields, and returns the command's output.
 func (r keylessRegistry) applySigner(fields string, want ...string) string {
 	r.t.Helper()
+	return r.ok("apply -f "+r.saveSigner(fields), want...)
+}
+
+// saveSigner returns the file with the document of applySigner.
+func (r keylessRegistry) saveSigner(fields string) string {
 	document := fmt.Sprintf("signers: [{name: ci, issuer: %q, trustedRoot: %q, %s}]\n", keylessIssuer, r.sigstore.TrustedRoot(), fields)
 	document += "require: [{repositories: ['pos/**'], tags: [stable], signedBy: ci}]"
-	return r.ok("apply -f "+r.save("mesh.yaml", document), want...)
+	return r.save("mesh.yaml", document)
 }
 
 // pushSigned pushes an image to pos/till, with a signature by id.
@@ -62,31 +67,17 @@ func TestSignerLimitsTheRefThatWasBuilt(t *testing.T) {
 	r.requireExportApplies()
 }
 
-func TestSignerThatOnlySeemsToLimitTheRefKeepsItsMeaningAndWarns(t *testing.T) {
+func TestSignerThatOnlySeemsToLimitTheRefIsRefused(t *testing.T) {
 	t.Parallel()
 	r := newKeylessRegistry(t)
 	r.pushSigned("pull", sigstoretest.Identity{Subject: sharedWorkflow + "@refs/tags/v1", Source: tillSource, SourceRef: "refs/pull/7/merge"})
 	fields := "subject: " + sharedWorkflow + "@refs/tags/*, source: " + tillSource
-	awaitWarning := func(text string, isWanted bool) {
-		await(t, text, func() error {
-			if status := r.ok("status"); strings.Contains(status, text) != isWanted {
-				return fmt.Errorf("the status is %s", status)
-			}
-			return nil
-		})
-	}
 
-	r.applySigner(fields+"@refs/pull/*", "signer ci has a ref in its source")
-	awaitWarning("signer ci has a ref in its source", true)
-	r.no("tag pos/till:pull stable", "another identity")
-
-	r.applySigner(fields, "signer ci accepts builds of every branch")
-	awaitWarning("signer ci accepts builds of every branch", true)
-	r.ok("tag pos/till:pull stable")
-	r.ok("verify", "1 passed")
+	r.no("apply -f "+r.saveSigner(fields+"@refs/pull/*"), "signer ci has a ref in its source")
+	r.no("apply -f "+r.saveSigner(fields), "signer ci accepts builds of every branch")
 
 	r.applySigner(fields + `, sourceRef: "*"`)
-	awaitWarning("signer ci", false)
+	r.ok("tag pos/till:pull stable")
 	r.ok("verify", "1 passed")
 
 	r.applySigner("subject: "+sharedWorkflow+"@refs/tags/*", "if the workflow of the signer ci is reusable")
@@ -102,7 +93,7 @@ func TestAdvisedSourceIsAccepted(t *testing.T) {
 		r.applySigner("subject: " + pipeline)
 		refusal, _ := r.run("", "tag", "pos/till:"+tag, "stable")
 		advice := regexp.MustCompile(`source: "[^"]+"`).FindString(refusal)
-		r.applySigner("subject: "+pipeline+", "+advice, source)
+		r.applySigner("subject: "+pipeline+", sourceRef: '*', "+advice, source)
 		r.ok("tag pos/till:" + tag + " stable")
 	}
 }
