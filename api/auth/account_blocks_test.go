@@ -337,7 +337,11 @@ func TestWithdrawalNeverWidensAccess(t *testing.T) {
 			r := pickRule("**", "**", "hr/**", "*/x", "shop/**", "shop/x")
 			document += fmt.Sprintf("- {who: [%q], repositories: [%q], allow: [%s]}\n", r.Who[0], r.Repositories[0], strings.Join(r.Allow, ","))
 		}
-		document += fmt.Sprintf("teams: [{name: shop, admins: [%q]}]\naccounts:\n- {name: root, admin: true, password: %q}\n", pick("ann", "group:b"), rootPassword)
+		policy, err := auth.ParseDocument([]byte(document))
+		wantErr(t, "the policy", err, nil)
+
+		teamAdmin := pick("ann", "group:b")
+		document = fmt.Sprintf("teams: [{name: shop, admins: [%q]}]\naccounts:\n- {name: root, admin: true, password: %q}\n", teamAdmin, rootPassword)
 		for _, name := range users {
 			document += fmt.Sprintf("- {name: %s, password: %q, groups: [%s]}\n", name, annPassword, pick("", "a", "b", "a, b", "a, b"))
 		}
@@ -345,7 +349,14 @@ func TestWithdrawalNeverWidensAccess(t *testing.T) {
 		n.mustApplyWithTeams(t, document)
 		operator := n.OperatorManager()
 		wantErr(t, "the team's robot", addRobotAs(t, operator, "shop+ci"), nil)
-		wantErr(t, "the team's rules", setTeamRules(t, operator, "shop", pickRule("shop/**", "shop/x"), pickRule("shop/**", "shop/x")), nil)
+
+		// Random rules include some that never apply, which only an upgraded mesh has.
+		n.storeUnchecked(t, "auth/policy", policy)
+		n.storeUnchecked(t, "auth/team/shop", map[string]any{
+			"folder": "shop",
+			"admins": []string{teamAdmin},
+			"rules":  []admin.TeamRule{pickRule("shop/**", "shop/x"), pickRule("shop/**", "shop/x")},
+		})
 
 		credentials := map[string]*http.Request{
 			"htpasswd": basic("ann", bobPassword), "ci": basic("ci", teamRobotSecret), "shop+ci": basic("shop+ci", teamRobotSecret), "certificate ci": n.withCertificateOf("ci"),

@@ -109,7 +109,7 @@ func TestWhichChangesOfADocumentEndTheTokensOfAnAccount(t *testing.T) {
 
 func TestWarningsOfAnAccountEntry(t *testing.T) {
 	n := house(t)
-	n.applyRules(t, "") // removing the rules has warnings of its own
+	n.apply(t, "{}") // clearing or keeping the policy has warnings of its own
 	for _, step := range []struct{ entry, want string }{
 		{"name: operator", "the mesh records its own changes as operator, so the history and the logs call this account account:operator"},
 		{"name: operator, groups: [a]", ""},

@@ -32,7 +32,17 @@ func (n *node) storeUnchecked(t *testing.T, key string, value any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.replica.Change(t.Context(), "test", settings.Change{Key: key, Value: encoded}); err != nil {
+
+	_, err = settings.Update(t.Context(), n.replica, "test", func(p *settings.Plan) error {
+		records, err := p.List(key)
+		var revision uint64
+		if len(records) > 0 {
+			revision = records[0].Revision
+		}
+		p.Stage(settings.Change{Key: key, Value: encoded, If: &revision})
+		return err
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 }

@@ -62,7 +62,7 @@ func (v *Verifier) VerifyAllTags(ctx context.Context) (admin.RequirementReport, 
 	progress.Begin(ctx, "verifying the tags")
 	report, err := v.surveyTags(ctx, p, func(done int) { progress.Set(ctx, int64(done), 0) })
 	report.Rules = p.describe()
-	report.Warnings = v.describeUnenforcedRules(p) // each fails flotilla verify, which a misleading signer must not
+	report.Warnings = v.Warnings()
 	return report, err
 }
 

@@ -130,12 +130,12 @@ func TestEditsDoNotExposePrivateImages(t *testing.T) {
 		isRefused bool
 	}{
 		"adding credentials":        {anonymous, admin.UpstreamEdit{Username: new("ann")}, true},
-		"clearing allow":            {limited, admin.UpstreamEdit{Allow: &[]string{}}, true},
+		"clearing allow":            {limited, admin.UpstreamEdit{Allow: []string{}}, true},
 		"another user":              {exposed, admin.UpstreamEdit{Username: new("bob")}, true},
-		"clearing deny":             {exposed, admin.UpstreamEdit{Deny: &[]string{}}, true},
+		"clearing deny":             {exposed, admin.UpstreamEdit{Deny: []string{}}, true},
 		"a new password":            {exposed, admin.UpstreamEdit{Password: new("renewed")}, false},
 		"going offline":             {exposed, admin.UpstreamEdit{Offline: new(true)}, false},
-		"publishing all on purpose": {exposed, admin.UpstreamEdit{Allow: &[]string{"**"}}, false},
+		"publishing all on purpose": {exposed, admin.UpstreamEdit{Allow: []string{"**"}}, false},
 	} {
 		m := newMemoryMesh()
 		m.add(t, row.stored)

@@ -176,12 +176,6 @@ func listSettingRemedies() []remedyRow {
 			corrected := strings.Replace(a.run("get").stdout, "docker.io/alpine", "docker.io/library/alpine", 1)
 			a.followAdvice(code, "apply + -f "+a.saveFile(corrected))
 		}},
-		{"settings-unsafe", "an upstream of an earlier version", func(a *operatedNode, code string) {
-			a.run("upstream add hub.test --offline --password-stdin --user ann --url " + startUpstream(a.t).URL)
-			a.storeUnchecked("auth/policy", `{"anonymous":{"pull":["**"]}}`)
-			a.run("apply -f " + a.saveFile(a.run("get --all").stdout))
-			a.followAdvice(code, "upstream set hub.test --allow + library/*")
-		}},
 		{"apply-differs", "a command", func(a *operatedNode, code string) {
 			a.Stop()
 			a.cfg.Apply = a.saveFile("quotas: [{repositories: [app], bytes: 1GiB}]")
@@ -362,6 +356,7 @@ func listUntestedRemedies() map[string][]string {
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
 		"it needs the data of an old release; make upgrade follows it":                              {"upgrade-unfinished"},
+		"no command can store such an entry; see TestStoredUnsafeSettingsStayAndWarn":               {"settings-unsafe"},
 		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},
 		"it needs an S3 server; see TestStatusFollowsSaves":                                         {"bucket-saves"},
 		"it compares the members' speeds, so the machine's load would decide":                       {"member-slow"},
