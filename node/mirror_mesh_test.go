@@ -157,7 +157,10 @@ func TestMirrorAccess(t *testing.T) {
 		user, password := s.Account()
 		c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
 		c.do(0, http.StatusUnauthorized, http.MethodGet, path("/manifests/v"), nil)
-		c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["`+s.Host+`/**"]}}`)...)
+		public := []byte(`{"anonymous":{"pull":["` + s.Host + `/**"]}}`)
+		c.operate(0, http.StatusBadRequest, http.MethodPut, "policy", public...)
+		c.operate(0, http.StatusOK, http.MethodPatch, "upstreams?host="+s.Host, []byte(`{"allow":["**"]}`)...)
+		c.operate(0, http.StatusOK, http.MethodPut, "policy", public...)
 		for _, header := range []string{"", "Basic " + "Ym9iOndyb25n", "Bearer nonsense"} {
 			a := c.do(0, http.StatusOK, http.MethodGet, path("/manifests/v"), nil, "Authorization", header)
 			if digest.FromBytes(a.body) != image || a.header.Get("WWW-Authenticate") != "" {

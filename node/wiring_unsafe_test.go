@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -20,7 +19,7 @@ func TestStoredUnsafeSettingsStayAndWarn(t *testing.T) {
 		c := newCluster(t, 1)
 		apply := func(status int, document string) {
 			t.Helper()
-			c.do(0, status, http.MethodPut, "/flotilla/v1/policy", []byte(document), "Authorization", "Bearer "+c.token(time.Now()))
+			c.operate(0, status, http.MethodPut, "policy", []byte(document)...)
 		}
 		awaitWarnings := func(subjects ...string) {
 			t.Helper()
@@ -54,7 +53,7 @@ func TestStoredUnsafeSettingsStayAndWarn(t *testing.T) {
 			t.Fatal(err)
 		}
 		awaitWarnings("hub.example", "rules[1]", "login.who")
-		apply(http.StatusOK, string(c.operate(0, http.StatusOK, http.MethodGet, "policy?all=true")))
+		apply(http.StatusOK, c.getDocument("?all"))
 
 		apply(http.StatusOK, "upstreams: [{host: hub.example, offline: true, username: ann, allow: ['library/*']}]")
 		apply(http.StatusOK, "rules: []")

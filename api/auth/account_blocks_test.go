@@ -340,8 +340,7 @@ func TestWithdrawalNeverWidensAccess(t *testing.T) {
 		policy, err := auth.ParseDocument([]byte(document))
 		wantErr(t, "the policy", err, nil)
 
-		teamAdmin := pick("ann", "group:b")
-		document = fmt.Sprintf("teams: [{name: shop, admins: [%q]}]\naccounts:\n- {name: root, admin: true, password: %q}\n", teamAdmin, rootPassword)
+		document = fmt.Sprintf("teams: [{name: shop, admins: [%q]}]\naccounts:\n- {name: root, admin: true, password: %q}\n", pick("ann", "group:b"), rootPassword)
 		for _, name := range users {
 			document += fmt.Sprintf("- {name: %s, password: %q, groups: [%s]}\n", name, annPassword, pick("", "a", "b", "a, b", "a, b"))
 		}
@@ -352,11 +351,7 @@ func TestWithdrawalNeverWidensAccess(t *testing.T) {
 
 		// Random rules include some that never apply, which only an upgraded mesh has.
 		n.storeUnchecked(t, "auth/policy", policy)
-		n.storeUnchecked(t, "auth/team/shop", map[string]any{
-			"folder": "shop",
-			"admins": []string{teamAdmin},
-			"rules":  []admin.TeamRule{pickRule("shop/**", "shop/x"), pickRule("shop/**", "shop/x")},
-		})
+		n.storeTeamRules(t, "shop", []admin.TeamRule{pickRule("shop/**", "shop/x"), pickRule("shop/**", "shop/x")})
 
 		credentials := map[string]*http.Request{
 			"htpasswd": basic("ann", bobPassword), "ci": basic("ci", teamRobotSecret), "shop+ci": basic("shop+ci", teamRobotSecret), "certificate ci": n.withCertificateOf("ci"),

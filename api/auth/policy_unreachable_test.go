@@ -3,6 +3,7 @@ package auth_test
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -45,6 +46,18 @@ func (n *node) storeUnchecked(t *testing.T, key string, value any) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// storeTeamRules is storeUnchecked for the rules of an existing team.
+func (n *node) storeTeamRules(t *testing.T, name string, rules []admin.TeamRule) {
+	t.Helper()
+	list, err := n.OperatorManager().Teams()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	team := list.Teams[slices.IndexFunc(list.Teams, func(team admin.Team) bool { return team.Name == name })]
+	n.storeUnchecked(t, "auth/team/"+name, map[string]any{"folder": team.Folder, "admins": team.Admins, "rules": rules})
 }
 
 func (n *node) describeUnsafe(t *testing.T) string {

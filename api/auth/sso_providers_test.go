@@ -1,6 +1,7 @@
 package auth_test
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -191,7 +192,7 @@ func TestSSOKeepsNamedGroupsBeyondTheLimit(t *testing.T) {
 			{"within the restriction", rule("g7", "team-a/app", "pull"), "", "team-a/app", auth.Pull, nil},
 			{"a grant to an omitted group", rule("g7", "new", "pull"), "", "new", auth.Pull, oci.ErrDenied},
 		} {
-			m.mustApply("rules: [" + row.before + grant + "]\n" + row.more)
+			m.mustApply("rules: [" + row.before + grant + "]\n" + cmp.Or(row.more, "addUpRules: false"))
 			wantErr(t, row.what, m.second.may(ann, row.repo, row.act), row.want)
 		}
 		m.logIn(many)

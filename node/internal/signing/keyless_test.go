@@ -39,6 +39,7 @@ func newPipeline(image digest.Digest, predicateType string) *pipeline {
 	p := &pipeline{Instance: sigstoretest.New(), image: image, predicateType: predicateType}
 	p.id = sigstoretest.Identity{Issuer: ciIssuer, Subject: ciWorkflow + "v1", Source: ciSource}
 	p.signer = admin.Signer{Name: "ci", Issuer: ciIssuer, Subject: ciWorkflow + "*", Source: ciSource, TrustedRoot: p.TrustedRoot()}
+	p.signer.SourceRef = anyRef
 	return p
 }
 

@@ -104,7 +104,12 @@ func TestExposureIsRefusedInEitherOrder(t *testing.T) {
 		{public, private + "anonymous: {}", false},
 	} {
 		m := newMemoryMesh()
-		authority, err := auth.New(auth.Config{Settings: m.cfg.Settings, Cost: 4, Log: slog.New(slog.DiscardHandler)})
+		authority, err := auth.New(auth.Config{
+			Settings: m.cfg.Settings,
+			Mesh:     func() string { return "" },
+			Cost:     4,
+			Log:      slog.New(slog.DiscardHandler),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -152,6 +157,7 @@ func TestEditsDoNotExposePrivateImages(t *testing.T) {
 
 func TestStatusDoesNotAdviseToPublishPrivateImages(t *testing.T) {
 	m := newMemoryMesh()
+	m.anonymous = nil
 	m.add(t, admin.Upstream{Host: "hub.example", Username: "ann"})
 	if got := strings.Join(m.Warnings(), "\n"); strings.Contains(got, "anonymous.pull") || !says(got, "--expect-login") {
 		t.Errorf("the status says %q, want only the advice to log in", got)

@@ -22,7 +22,7 @@ func TestUpstreamCommands(t *testing.T) {
 	}{
 		{"list", 0, "no upstreams", ""},
 		{"add registry.example:5000 --allow app/** --check-after 5m", 0, "flotilla mirror config", ""},
-		{"add registry.example:5000 --username ann --password-stdin", 0, "", "can pull what the mesh's account may read there"},
+		{"add registry.example:5000 --username ann --password-stdin", 0, "", ""},
 		{"list", 0, "registry.example:5000  ann      n1                 not contacted yet", ""},
 		{"list --json", 0, `"host":"registry.example:5000"`, ""},
 		{"add registry.example --url ftp://registry.example", commands.ExitFailed, "", "http"},
