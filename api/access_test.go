@@ -419,14 +419,15 @@ func TestPolicyOfAnotherRevision(t *testing.T) {
 			h["If-Match"] = revision
 			return n.do(t, "PUT", path, h, body)
 		}
-		put(old.header.Get("ETag"), "{}").want(t, 200, nil)
+		const empty = "rules: []\naddUpRules: false\nanonymous: {}\nimmutable: []\nlimits: {}\n"
+		put(old.header.Get("ETag"), empty).want(t, 200, nil)
 		put(old.header.Get("ETag"), old.body).refused(t, 412, "CONFLICT")
 		now := n.do(t, "GET", path, as(root), nil).want(t, 200, nil)
-		if !strings.HasSuffix(now.body, "\n{}\n") {
+		if !strings.HasSuffix(now.body, "\n"+empty) {
 			t.Errorf("the policy is %s", now.body)
 		}
 		put(now.header.Get("ETag"), old.body).want(t, 200, nil)
-		put("*", "{}").want(t, 200, nil)
+		put("*", empty).want(t, 200, nil)
 		n.do(t, "PUT", path, as(root), old.body).want(t, 200, nil)
 	})
 }
@@ -478,7 +479,7 @@ func TestAuditTellsWhatWasDone(t *testing.T) {
 		n.do(t, "GET", "/v2/", nil, nil).want(t, 401, nil) // the handshake
 		n.do(t, "GET", "/v2/", head{"Authorization": "Basic " + base64.StdEncoding.EncodeToString([]byte("alice:old one"))}, nil).want(t, 401, nil)
 		n.do(t, "POST", "/token", head{"Content-Type": "application/x-www-form-urlencoded"}, "grant_type=password&username=bob&password=older").want(t, 401, nil)
-		n.do(t, "PUT", "/flotilla/v1/policy", as(root), "{}").want(t, 200, nil)
+		n.do(t, "PUT", "/flotilla/v1/policy", as(root), "rules: []").want(t, 200, nil)
 		n.do(t, "GET", "/healthz", nil, nil).want(t, 200, nil)
 		n.observed(t, 10) // all before the last: each has written its line
 
