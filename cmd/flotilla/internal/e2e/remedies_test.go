@@ -356,6 +356,7 @@ func listUntestedRemedies() map[string][]string {
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
 		"it needs the data of an old release; make upgrade follows it":                              {"upgrade-unfinished", "mesh-open"},
+		"no command can store such an entry; see TestStoredUnsafeSettingsStayAndWarn":               {"settings-unsafe"},
 		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},
 		"it needs an S3 server; see TestStatusFollowsSaves":                                         {"bucket-saves"},
 		"it compares the members' speeds, so the machine's load would decide":                       {"member-slow"},
