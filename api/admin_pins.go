@@ -17,11 +17,11 @@ func (s *server) listPins(w http.ResponseWriter, r *http.Request) error {
 
 // addPin handles POST /flotilla/v1/pins, whose body is an admin.Pin.
 func (s *server) addPin(w http.ResponseWriter, r *http.Request) error {
-	var p admin.Pin
-	if err := decodeJSONBody(r, &p); err != nil {
+	p, edit, err := decodeEntry[admin.Pin, admin.PinEdit](r)
+	if err != nil {
 		return err
 	}
-	result, err := s.Admin.AddPin(r.Context(), requestStateFrom(r).accountName, p)
+	result, err := s.Admin.AddPin(r.Context(), requestStateFrom(r).accountName, p, edit)
 	if err != nil {
 		return err
 	}

@@ -18,11 +18,11 @@ func (s *server) listSyncs(w http.ResponseWriter, r *http.Request) error {
 
 // addSync handles POST /flotilla/v1/syncs, whose body is an admin.Sync.
 func (s *server) addSync(w http.ResponseWriter, r *http.Request) error {
-	var sync admin.Sync
-	if err := decodeJSONBody(r, &sync); err != nil {
+	sync, edit, err := decodeEntry[admin.Sync, admin.SyncEdit](r)
+	if err != nil {
 		return err
 	}
-	result, err := s.Admin.AddSync(r.Context(), requestStateFrom(r).accountName, sync)
+	result, err := s.Admin.AddSync(r.Context(), requestStateFrom(r).accountName, sync, edit)
 	if err != nil {
 		return err
 	}

@@ -20,11 +20,11 @@ func (s *server) listTeams(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (s *server) putTeam(w http.ResponseWriter, r *http.Request) error {
-	var in admin.TeamEntry
-	if err := decodeJSONBody(r, &in); err != nil {
+	in, edit, err := decodeEntry[admin.TeamEntry, admin.TeamEdit](r)
+	if err != nil {
 		return err
 	}
-	applied, err := s.Auth.PutTeam(r.Context(), requestStateFrom(r).accountName, in)
+	applied, err := s.Auth.PutTeam(r.Context(), requestStateFrom(r).accountName, in, edit)
 	return writeTeamChanges(w, r, in.Name, applied, err)
 }
 

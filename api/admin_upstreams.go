@@ -18,11 +18,11 @@ func (s *server) listUpstreams(w http.ResponseWriter, r *http.Request) error {
 
 // addUpstream handles POST /flotilla/v1/upstreams, whose body is an admin.Upstream.
 func (s *server) addUpstream(w http.ResponseWriter, r *http.Request) error {
-	var u admin.Upstream
-	if err := decodeJSONBody(r, &u); err != nil {
+	u, edit, err := decodeEntry[admin.Upstream, admin.UpstreamEdit](r)
+	if err != nil {
 		return err
 	}
-	result, err := s.Admin.AddUpstream(r.Context(), requestStateFrom(r).accountName, u)
+	result, err := s.Admin.AddUpstream(r.Context(), requestStateFrom(r).accountName, u, edit)
 	if err != nil {
 		return err
 	}

@@ -17,11 +17,11 @@ func (s *server) listWebhooks(w http.ResponseWriter, r *http.Request) error {
 
 // addWebhook handles POST /flotilla/v1/webhooks, whose body is an admin.Webhook.
 func (s *server) addWebhook(w http.ResponseWriter, r *http.Request) error {
-	var hook admin.Webhook
-	if err := decodeJSONBody(r, &hook); err != nil {
+	hook, edit, err := decodeEntry[admin.Webhook, admin.WebhookEdit](r)
+	if err != nil {
 		return err
 	}
-	result, err := s.Admin.Webhooks.Add(r.Context(), requestStateFrom(r).accountName, hook)
+	result, err := s.Admin.Webhooks.Add(r.Context(), requestStateFrom(r).accountName, hook, edit)
 	if err != nil {
 		return err
 	}

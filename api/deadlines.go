@@ -46,7 +46,6 @@ type deadlineWriter struct {
 	body         *deadlineBody
 	lease        *admission.Lease
 	attempt      *outcome.Attempt
-	warnings     *inputWarnings
 	isAborted    atomic.Bool
 
 	status          int // 0 until the header is written
@@ -63,7 +62,7 @@ func newDeadlineWriter(w http.ResponseWriter, r *http.Request, idleTimeout time.
 	b.isComplete.Store(r.Body == nil || r.Body == http.NoBody)
 	return &deadlineWriter{
 		ResponseWriter: w, control: control, idleTimeout: idleTimeout, drainTimeout: idleTimeout,
-		isTLS: r.TLS != nil, isBuffered: true, body: b, lease: &state.lease, attempt: &state.attempt, warnings: &state.inputWarnings,
+		isTLS: r.TLS != nil, isBuffered: true, body: b, lease: &state.lease, attempt: &state.attempt,
 	}
 }
 
@@ -76,7 +75,6 @@ func (w *deadlineWriter) WriteHeader(status int) {
 		w.status = status
 		w.headerWrittenAt = time.Now()
 		w.limitBodyDrain()
-		w.warnings.moveToHeader(w)
 	}
 	if status >= http.StatusBadRequest { // http.ServeContent writes its errors without writeError
 		forbidCaching(w)

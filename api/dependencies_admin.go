@@ -117,8 +117,8 @@ type Checker interface {
 type Pinner interface {
 	// Pins returns all pins, sorted by zone, repository pattern and tag pattern.
 	Pins(ctx context.Context) ([]admin.Pin, error)
-	// AddPin adds a pin. It replaces one with the same zone and patterns.
-	AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
+	// AddPin adds a pin, or applies edit to the one with the same zone and patterns.
+	AddPin(ctx context.Context, actor string, p admin.Pin, edit admin.PinEdit) (admin.PinChange, error)
 	// RemovePin removes a pin. It returns ErrNotFound if the pin does not exist.
 	RemovePin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error)
 	// PinStatus reports how complete each pin is in its zone.
@@ -129,8 +129,8 @@ type Pinner interface {
 type UpstreamKeeper interface {
 	// Upstreams returns the status of all upstreams, sorted by host and without passwords.
 	Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error)
-	// AddUpstream adds an upstream, or replaces the one with the same host.
-	AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error)
+	// AddUpstream adds an upstream, or applies edit to the one with the same host.
+	AddUpstream(ctx context.Context, actor string, u admin.Upstream, edit admin.UpstreamEdit) (admin.UpstreamChange, error)
 	// RemoveUpstream stops mirroring an upstream. Stored images remain available. It returns
 	// ErrNotFound if the upstream does not exist.
 	RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
@@ -140,8 +140,8 @@ type UpstreamKeeper interface {
 type Syncer interface {
 	// Syncs returns all syncs, sorted by repository pattern.
 	Syncs(ctx context.Context) ([]admin.Sync, error)
-	// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
-	AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error)
+	// AddSync adds a sync, or applies edit to the one with the same Repo, and starts it.
+	AddSync(ctx context.Context, actor string, s admin.Sync, edit admin.SyncEdit) (admin.SyncChange, error)
 	// RemoveSync removes a sync but keeps the images that it copied. It returns ErrNotFound if the
 	// sync does not exist.
 	RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error)
@@ -288,7 +288,7 @@ type Webhooks interface {
 	// List returns all webhooks without their secrets, sorted by name.
 	List(ctx context.Context) (admin.WebhookList, error)
 	// Add adds a webhook, or replaces the settings of the one with the same name.
-	Add(ctx context.Context, actor string, w admin.Webhook) (admin.WebhookChange, error)
+	Add(ctx context.Context, actor string, w admin.Webhook, edit admin.WebhookEdit) (admin.WebhookChange, error)
 	Remove(ctx context.Context, actor, name string) (admin.WebhookChange, error)
 	// Test sends a test event from the node that sends the webhook's events.
 	Test(ctx context.Context, actor, name string) (admin.WebhookTest, error)

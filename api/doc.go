@@ -27,7 +27,7 @@
 //	access.go           authentication and authorization middleware, built on package auth
 //	cache_control.go    which responses a cache may store
 //	dry_run.go          changes that are checked, but not committed
-//	ignored_input.go    decoding bodies, and warnings about unknown fields and parameters
+//	input.go            decoding bodies, and refusing unknown fields and parameters
 //	query_switch.go     boolean query parameters
 //	query_page.go       the query parameters that select a page of a list
 //	errors.go           the only mapping from errors to HTTP statuses

@@ -1,8 +1,6 @@
 package api
 
 import (
-	"bytes"
-	"encoding/json"
 	"net/http"
 	"regexp"
 	"slices"
@@ -12,13 +10,11 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// dryRunText matches the spellings that other APIs and command lines have taught people.
-var dryRunText = regexp.MustCompile(`(?i)dry[-_. ]?run`)
+const dryRunParameter = "dry-run"
 
-// dryRunOffText matches a mention that turns the dry run off, in JSON or a form.
-var dryRunOffText = regexp.MustCompile(`(?i)dry[-_. ]?run\\*"?\s*[:=]\s*\\*"?((false|0|no|off|null)\b|\[\])`)
-
-var errDryRunInBody = oci.ErrUnsupported.Because("this request does not take a dry run in its body, so nothing was changed; add the parameter dry-run=true to the URL")
+// dryRunName matches the parameter, and its forms in other APIs. Headers and the parameters below /v2/ are not
+// checked for unknown names, so a request with such a form there would make its change.
+var dryRunName = regexp.MustCompile(`(?i)dry[-_]?run`)
 
 // withDryRunRewrite gives a request that asks for a dry run a context in which nothing is committed. One below
 // admin.DryRunPrefix also gets the route of the real change. So both have the same access check, warnings and refusals.
@@ -29,7 +25,7 @@ func withDryRunRewrite(h http.Handler) http.Handler {
 			r = r.Clone(oci.WithDryRun(r.Context(), true))
 			r.URL.Path = strings.Replace(r.URL.Path, admin.DryRunPrefix, "/flotilla/v1", 1)
 			r.URL.RawPath = strings.Replace(r.URL.RawPath, admin.DryRunPrefix, "/flotilla/v1", 1)
-		case mayChange(r) && (turnsDryRunOn(splitQuery(r.URL.RawQuery)) || turnsDryRunOn(r.Header)):
+		case mayChange(r) && (turnsDryRunOn(r.URL.Query()) || turnsDryRunOn(r.Header)):
 			r = r.WithContext(oci.WithDryRun(r.Context(), true))
 		}
 		h.ServeHTTP(w, r)
@@ -41,33 +37,14 @@ func mayChange(r *http.Request) bool {
 	return methodOrGet(r) != http.MethodGet && r.Method != http.MethodOptions
 }
 
-// turnsDryRunOn reports whether any of the parameters or headers turns a dry run on, in any spelling.
+// turnsDryRunOn reports whether any of the parameters or headers turns a dry run on.
 func turnsDryRunOn(fields map[string][]string) bool {
 	for name, values := range fields {
-		if isDryRunName(name) && slices.ContainsFunc(values, isSwitchValueOn) {
+		if dryRunName.MatchString(name) && slices.ContainsFunc(values, isSwitchValueOn) {
 			return true
 		}
 	}
 	return false
-}
-
-func isDryRunName(name string) bool { return dryRunText.MatchString(name) }
-
-// mentionsDryRun reports whether text that no handler reads may ask for a dry run, whatever its format.
-func mentionsDryRun(text []byte) bool {
-	return dryRunText.Match(dryRunOffText.ReplaceAll(text, nil))
-}
-
-// isDryRunField reports whether an unknown JSON field, or one within it, turns a dry run on.
-func isDryRunField(name string, value json.RawMessage) bool {
-	if isDryRunName(name) {
-		// Kubernetes uses a list, such as ["All"].
-		text := strings.Trim(string(value), `"`)
-		return text != "null" && text != "[]" && isSwitchValueOn(text)
-	}
-
-	isNested := bytes.HasPrefix(value, []byte("{")) || bytes.HasPrefix(value, []byte("["))
-	return isNested && mentionsDryRun(value)
 }
 
 // checkDryRunSupported refuses the dry run of an operation that is not listed here. List one only if all its effects
@@ -79,7 +56,7 @@ func (s *server) checkDryRunSupported(r *http.Request) error {
 	}
 
 	op := s.operations[formatRoute(r)]
-	if slices.Contains(op.Switches, "dry-run") {
+	if slices.Contains(op.Switches, dryRunParameter) {
 		return nil
 	}
 

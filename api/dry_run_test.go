@@ -1,7 +1,6 @@
 package api_test
 
 import (
-	"encoding/json"
 	"net/http"
 	"strings"
 	"testing"
@@ -41,19 +40,12 @@ func TestFormsOfDryRun(t *testing.T) {
 			{admin, `"{\"dryRun\": true}"`, true},
 			{admin, "--x\r\nContent-Disposition: form-data; name=\"dry-run\"\r\n\r\ntrue\r\n--x--", true},
 			{admin, "dry-run=now", true},
-			{registry, `{"dryRun": true}`, true},
+			{registry + "?dryRun=All", "", true},
 
 			{admin + "&dry-run=false", "", false},
 			{admin + "&dry-run=%6Eo", "", false},
-			{admin + "&reason=dry-run", "", false},
-			{admin, `{"dryRun": false}`, false},
-			{admin, `{"dryRun": "no"}`, false},
-			{admin, `{"dryRun": null}`, false},
-			{admin, `{"dryRun": []}`, false},
-			{admin, `{"reason": "dry-run"}`, false},
-			{admin, "dry-run=false", false},
-			{admin, `{"options": {"dryRun": false}}`, false},
-			{registry, `{"dryRun": false}`, false},
+			{registry + "?dryRun=false", "", false},
+			{registry + "?reason=dry-run", "", false},
 		} {
 			n.pushImage(t, "app", "image", "v1")
 			got := n.do(t, http.MethodDelete, row.path, nil, row.body)
@@ -72,70 +64,6 @@ func TestFormsOfDryRun(t *testing.T) {
 		n.do(t, http.MethodGet, "/v2/?dry-run=true", nil, nil).want(t, http.StatusOK, nil)
 		n.do(t, http.MethodOptions, registry+"?dry-run=true", nil, nil).want(t, http.StatusOK, nil)
 	})
-}
-
-func TestWarningsOfIgnoredInput(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		const promotion = `{"from": "app", "image": "v1", "repository": "copy", "tag": "v1"%s}`
-		withField := func(field string) string { return strings.Replace(promotion, "%s", field, 1) }
-
-		n := newNode(t, nil)
-		for _, row := range []struct {
-			request, body    string
-			status           int
-			inBody, inHeader string
-		}{
-			{"GET /flotilla/v1/images?repo=app&n=1&ns=", "", 200, "", ""},
-			{"GET /flotilla/v1/images?repos=app", "", 200, `parameter "repos" was ignored; the parameters are last, n, repo`, ""},
-			{"GET /flotilla/v1/images?dry-run=1", "", 200, `parameter "dry-run"`, ""},
-			{"GET /flotilla/v1/images?repo=a;b", "", 200, "a malformed parameter", ""},
-			{"GET /flotilla/v1/images?%0A%C3%A4=1", "", 200, `"\n\u00e4"`, ""},
-			{"GET /flotilla/v1/status?all", "", 200, "", "this request takes no parameters"},
-			{"GET /flotilla/v1/tags?repository=app", "", 400, "", "repository"},
-			{"GET /v2/app/tags/list?other=1", "", 200, "", ""},
-			{"POST /flotilla/v1/tags/promote?dry-run=no", withField(""), 200, "", ""},
-			{"POST /flotilla/v1/tags/promote", withField(`, "forse": true`), 200, `field "forse" was ignored; the fields are from, image, repository, tag`, ""},
-			{"POST /flotilla/v1/tags/promote", withField(`, "dryRun": true`), 400, "", ""},
-			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", " \n", 200, "", ""},
-			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "{}", 200, "", ""},
-			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", `{"tag": "v4"}`, 200, "this request takes no fields", ""},
-			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "password=secret", 200, "the body was ignored", ""},
-			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "x", 200, "the body was ignored", ""},
-			{"DELETE /flotilla/v1/tags?repo=app&ref=v1&force=1", "", 202, "", "force"},
-			{"DELETE /flotilla/v1/tags?repo=app&ref=v1", "force", 202, "", "the body was ignored"},
-			{"DELETE /v2/app/manifests/v1", "force", 202, "", ""},
-			{"DELETE /v2/app/manifests/v1", `{"dryRun": false}`, 202, "", ""},
-			{"GET /flotilla/v1/images", "dry-run=true", 200, "", ""},
-			{"GET /flotilla/v1/vulnerabilities?all-places=true", "", 400, "", ""},
-			{"PATCH /flotilla/v1/images?repo=app", "", 405, "", ""},
-			{"POST /flotilla/v1/edge/enrol?later=1", "", 400, "", ""},
-			{"GET /flotilla/v1/edge/list?later=1", "", 503, "", ""},
-		} {
-			n.pushImage(t, "app", "image", "v1")
-			method, path, _ := strings.Cut(row.request, " ")
-			got := n.do(t, method, path, nil, row.body)
-
-			var body struct{ Warnings []string }
-			_ = json.Unmarshal([]byte(got.body), &body)
-			inBody, inHeader := strings.Join(body.Warnings, "\n"), got.header.Get("Warning")
-			if got.status != row.status || !hasOnly(inBody, row.inBody) || !hasOnly(inHeader, row.inHeader) || strings.Contains(got.body, "secret") {
-				t.Errorf("%s %s: %d %s with the header %q, want %d with %q in the body and %q in the header",
-					row.request, row.body, got.status, got.body, inHeader, row.status, row.inBody, row.inHeader)
-			}
-		}
-
-		var body struct{ Warnings []string }
-		got := n.do(t, http.MethodGet, "/flotilla/v1/images?a&b&c&d&e&f&g&h&i&j&k&l", nil, nil)
-		if err := json.Unmarshal([]byte(got.body), &body); err != nil || len(body.Warnings) != 10 {
-			t.Errorf("twelve unknown parameters: %s, want ten warnings", got.body)
-		}
-	})
-}
-
-// hasOnly reports whether text contains want, and is empty if want is.
-func hasOnly(text, want string) bool {
-	return strings.Contains(text, want) && (text == "") == (want == "")
 }
 
 func TestRequestOfOwnMesh(t *testing.T) {

@@ -109,9 +109,6 @@ func writeJSON(w http.ResponseWriter, status int, v any) error {
 	if err != nil {
 		return fmt.Errorf("encode answer: %w", err)
 	}
-	if outer, ok := w.(*deadlineWriter); ok && status < http.StatusBadRequest {
-		b = outer.warnings.moveToBody(b)
-	}
 
 	h := w.Header()
 	if status >= 400 || h.Get("Content-Type") == "" {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 )
@@ -19,23 +18,7 @@ func isSwitchValueOn(value string) bool {
 	return !slices.Contains([]string{"false", "0", "no", "off"}, strings.ToLower(value))
 }
 
-// splitQuery returns the parameters that the sender of a query may have meant. Unlike url.ParseQuery it keeps malformed
-// ones, and also splits at a semicolon and at a second question mark. Use it for checks, and never to read a value.
-func splitQuery(rawQuery string) url.Values {
-	isSeparator := func(c rune) bool { return c == '&' || c == ';' || c == '?' }
-
-	query := url.Values{}
-	for pair := range strings.FieldsFuncSeq(rawQuery, isSeparator) {
-		name, value, _ := strings.Cut(pair, "=")
-		query.Add(unescapeIfValid(name), unescapeIfValid(value))
-	}
-	return query
-}
-
-func unescapeIfValid(text string) string {
-	unescaped, err := url.QueryUnescape(text)
-	if err != nil {
-		return text
-	}
-	return unescaped
+// isUnknownSwitchValue reports whether a value turns a switch on only because it is not negative, as "flase" does.
+func isUnknownSwitchValue(value string) bool {
+	return isSwitchValueOn(value) && !slices.Contains([]string{"", "true", "1", "yes", "on"}, strings.ToLower(value))
 }

@@ -236,7 +236,7 @@ func TestUpstreamPasswordSurvivesNewSecret(t *testing.T) {
 		if status := c.operate(0, http.StatusOK, http.MethodGet, "status").body; !strings.Contains(string(status), warning) {
 			t.Errorf("status: %s", status)
 		}
-		change, err := c.nodes[0].mirror.Add(t.Context(), "test", list[0].Upstream)
+		change, err := c.nodes[0].mirror.Add(t.Context(), "test", list[0].Upstream, admin.UpstreamEdit{})
 		if err != nil || !slices.ContainsFunc(change.Warnings, func(line string) bool { return strings.Contains(line, warning) }) {
 			t.Errorf("adding it without the password: %+v, %v", change, err)
 		}

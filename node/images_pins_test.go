@@ -258,7 +258,7 @@ func TestPinBounds(t *testing.T) {
 			{"a long tag", admin.Pin{Zone: "z", Repo: "a", Tag: strings.Repeat("a", 129)}},
 			{"a bad tag", admin.Pin{Zone: "z", Repo: "a", Tag: "a/b"}},
 		} {
-			if _, err := n.prefetch.AddPin(t.Context(), "me", row.pin); !errors.Is(err, oci.ErrUnsupported) {
+			if _, err := n.prefetch.AddPin(t.Context(), "me", row.pin, admin.PinEdit{}); !errors.Is(err, oci.ErrUnsupported) {
 				t.Errorf("%s: %v", row.name, err)
 			}
 		}
@@ -266,15 +266,15 @@ func TestPinBounds(t *testing.T) {
 		for k := range prefetch.MaxPins {
 			p := admin.Pin{Zone: "later", Repo: fmt.Sprintf("r%03d/**", k)}
 			want = append(want, p)
-			done, err := n.prefetch.AddPin(t.Context(), "me", p)
+			done, err := n.prefetch.AddPin(t.Context(), "me", p, admin.PinEdit{})
 			if err != nil || len(done.Warnings) != 2 || !strings.Contains(done.Warnings[0], "no member is in zone later") {
 				t.Fatalf("%+v, %v", done, err)
 			}
 		}
-		if _, err := n.prefetch.AddPin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "more"}); !errors.Is(err, oci.ErrDenied) {
+		if _, err := n.prefetch.AddPin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "more"}, admin.PinEdit{}); !errors.Is(err, oci.ErrDenied) {
 			t.Errorf("one too many: %v", err)
 		}
-		if done, err := n.prefetch.AddPin(t.Context(), "me", want[7]); err != nil || !done.Everywhere {
+		if done, err := n.prefetch.AddPin(t.Context(), "me", want[7], admin.PinEdit{}); err != nil || !done.Everywhere {
 			t.Errorf("one that is there: %+v, %v", done, err)
 		}
 		if got, err := n.prefetch.Pins(t.Context()); err != nil || !slices.Equal(got, want) {

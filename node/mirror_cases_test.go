@@ -151,7 +151,7 @@ func BenchmarkSmallImageBesideLargeDownloads(b *testing.B) {
 	must(err)
 	defer n.Stop()
 	await("the node's start", func() bool { return n.Ready() == nil })
-	_, err = n.mirror.Add(b.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL})
+	_, err = n.mirror.Add(b.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL}, admin.UpstreamEdit{})
 	must(err)
 
 	ctx, cancel := context.WithCancel(b.Context())

@@ -148,7 +148,7 @@ func (m *mirrorModel) step() {
 func (m *mirrorModel) addPin(node int, p admin.Pin) {
 	m.t.Log("pin", p)
 	m.await("the pin", func() error {
-		_, err := m.nodes[node].prefetch.AddPin(m.t.Context(), "model", p)
+		_, err := m.nodes[node].prefetch.AddPin(m.t.Context(), "model", p, admin.PinEdit{Platform: &p.Platform, Copies: &p.Copies})
 		return err
 	})
 	if !slices.Contains(m.pins, p) {
@@ -229,7 +229,8 @@ func (m *mirrorModel) toggleSync() {
 	m.syncs[tag.repo] = pickOne(m.rand, tag.name, "v*")
 	m.t.Log("sync", tag.repo, m.syncs[tag.repo])
 	m.await("the sync", func() error {
-		_, err := m.nodes[0].mirror.AddSync(m.t.Context(), "model", admin.Sync{Repo: tag.repo, Tags: []string{m.syncs[tag.repo]}})
+		s := admin.Sync{Repo: tag.repo, Tags: []string{m.syncs[tag.repo]}}
+		_, err := m.nodes[0].mirror.AddSync(m.t.Context(), "model", s, admin.SyncEdit{Tags: s.Tags})
 		return err
 	})
 	m.await("a successful run", func() error {

@@ -311,7 +311,7 @@ func TestBlobLargerThanDiskPassesThrough(t *testing.T) {
 		mount(t, small, 96<<20)
 		c := newCluster(t, 1, func(cfg *Config) { cfg.Data = filepath.Join(small, "data") })
 		s := registry(t, registrytest.Plain)
-		if _, err := c.nodes[0].mirror.Add(t.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL}); err != nil {
+		if _, err := c.nodes[0].mirror.Add(t.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL}, admin.UpstreamEdit{}); err != nil {
 			t.Fatal(err)
 		}
 		b := s.Blob("app", v1.MediaTypeImageLayer, make([]byte, 73<<20))

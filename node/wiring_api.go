@@ -115,8 +115,8 @@ func (m mirrorAdmin) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, err
 }
 
 // AddUpstream implements api.UpstreamKeeper.
-func (m mirrorAdmin) AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
-	return m.Add(ctx, actor, u)
+func (m mirrorAdmin) AddUpstream(ctx context.Context, actor string, u admin.Upstream, edit admin.UpstreamEdit) (admin.UpstreamChange, error) {
+	return m.Add(ctx, actor, u, edit)
 }
 
 // RemoveUpstream implements api.UpstreamKeeper.

@@ -26,6 +26,7 @@ func (n *Node) statusFeature() feature {
 		},
 		warnings: []health.Source{
 			health.FromStatus(health.ClockSkew, clockSkewWarnings).CriticalIf(exceedsTokenLeeway),
+			health.FromLines(health.SettingUnknown, n.unknownSettingWarnings),
 			health.FromLines(health.CertificateDefect, n.publicChainDefects),
 			health.FromStatus(health.MemberSilent, n.silentMemberWarnings),
 			health.FromStatus(health.NoQuorum, health.QuorumWarnings),

@@ -52,7 +52,7 @@
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams
 //	webhooks.go   webhooks and their progress
-//	edits.go      changes of single fields of upstreams, syncs and webhooks
+//	edits.go      changes of single fields of upstreams, syncs, webhooks, pins and teams
 //	text.go       shortening the texts of a response
 //
 // A time.Duration is encoded as a number of nanoseconds. Released JSON field names

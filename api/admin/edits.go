@@ -1,6 +1,9 @@
 package admin
 
-import "time"
+import (
+	"encoding/json"
+	"time"
+)
 
 // UpstreamEdit is the request of PATCH /flotilla/v1/upstreams. Its fields are those of Upstream. A nil
 // field changes nothing, and an empty one returns to its default.
@@ -108,7 +111,65 @@ func (e WebhookEdit) Apply(w Webhook) Webhook {
 	return w
 }
 
-func overwrite[T string | bool | int | time.Duration](field, value *T) {
+// PinEdit has the fields of a Pin that do not identify it. It is to Pin what UpstreamEdit is to Upstream.
+type PinEdit struct {
+	Platform *string   `json:"platform,omitempty"`
+	Copies   *int      `json:"copies,omitempty"`
+	Names    *NameList `json:"names,omitempty"`
+}
+
+// Apply returns p with the fields that e names.
+func (e PinEdit) Apply(p Pin) Pin {
+	overwrite(&p.Platform, e.Platform)
+	overwrite(&p.Copies, e.Copies)
+	overwrite(&p.Names, e.Names)
+	return p
+}
+
+// SitePinEdit is PinEdit for a SitePin.
+type SitePinEdit struct {
+	Platforms   []string  `json:"platforms,omitzero"`
+	Newest      *int      `json:"newest,omitempty"`
+	Together    *bool     `json:"together,omitempty"`
+	Attachments []string  `json:"attachments,omitzero"`
+	Names       *NameList `json:"names,omitempty"`
+}
+
+// Apply returns p with the fields that e names.
+func (e SitePinEdit) Apply(p SitePin) SitePin {
+	overwriteList(&p.Platforms, e.Platforms)
+	overwrite(&p.Newest, e.Newest)
+	overwrite(&p.Together, e.Together)
+	overwriteList(&p.Attachments, e.Attachments)
+	overwrite(&p.Names, e.Names)
+	return p
+}
+
+// TeamEdit is PinEdit for a TeamEntry.
+type TeamEdit struct {
+	Folder *string  `json:"folder,omitempty"`
+	Admins []string `json:"admins,omitzero"`
+}
+
+// Apply returns t with the fields that e names.
+func (e TeamEdit) Apply(t TeamEntry) TeamEntry {
+	overwrite(&t.Folder, e.Folder)
+	overwriteList(&t.Admins, e.Admins)
+	return t
+}
+
+// Edit changes some fields of an entry of type T.
+type Edit[T any] interface{ Apply(T) T }
+
+// EditOf returns the edit that names the fields of entry that are not empty, as a POST of entry does.
+func EditOf[E Edit[T], T any](entry T) (edit E) {
+	// An entry always encodes, and its edit has fields of the same names and types.
+	text, _ := json.Marshal(entry)
+	_ = json.Unmarshal(text, &edit)
+	return edit
+}
+
+func overwrite[T ~string | bool | int | time.Duration](field, value *T) {
 	if value != nil {
 		*field = *value
 	}

@@ -14,6 +14,9 @@ func TestEditsChangeOnlyWhatTheyName(t *testing.T) {
 	checkEdit(t, admin.UpstreamEdit.Apply, "Host", "TakenOver")
 	checkEdit(t, admin.SyncEdit.Apply, "Repo")
 	checkEdit(t, admin.WebhookEdit.Apply, "Name")
+	checkEdit(t, admin.PinEdit.Apply, "Zone", "Repo", "Tag", "List")
+	checkEdit(t, admin.SitePinEdit.Apply, "Site", "Labels", "Repo", "Tag", "List")
+	checkEdit(t, admin.TeamEdit.Apply, "Name")
 }
 
 // checkEdit empties each field of a full setting, with an edit that has passed through JSON.

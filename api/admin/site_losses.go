@@ -10,6 +10,9 @@ type SiteProposal struct {
 	// Edit applies to Sites.
 	Edit  *SiteEdit    `json:"edit,omitempty"`
 	Sites SiteSelector `json:"sites,omitzero"`
+
+	// AddPinEdit has the fields of AddPin that a stored pin would take. The default is those that are not empty.
+	AddPinEdit *SitePinEdit `json:"addPinEdit,omitempty"`
 }
 
 // SiteLosses says which sites lose which tags by a change. It leaves out the tags of attachments.

@@ -26,7 +26,7 @@ type Webhook struct {
 	// request with that form of the URL, or without one, keeps the stored URL.
 	URL string `json:"url,omitempty" yaml:"url,omitempty"`
 	// Secret is the key of the HMAC-SHA256 in X-Signature. Responses never contain it. A request
-	// without it keeps the stored secret, unless the URL changes.
+	// without it keeps the stored secret, and is refused if the URL names another server.
 	Secret string `json:"secret,omitempty" yaml:"secret,omitempty"`
 	// SecretHeader names a header that carries the secret itself, for receivers that check no signature.
 	SecretHeader string `json:"secretHeader,omitempty" yaml:"secretHeader,omitempty"`

@@ -95,7 +95,7 @@ func (Fleet) RemoveToken(context.Context, string, string) (admin.SitesChanged, e
 }
 
 // AddPin implements api.Fleet.
-func (Fleet) AddPin(context.Context, string, admin.SitePin) (admin.PinChange, error) {
+func (Fleet) AddPin(context.Context, string, admin.SitePin, admin.SitePinEdit) (admin.PinChange, error) {
 	return admin.PinChange{}, oci.ErrUnsupported
 }
 

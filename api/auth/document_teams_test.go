@@ -92,9 +92,9 @@ func TestUnreadableTeamCanOnlyBeRemoved(t *testing.T) {
 	n := house(t)
 	n.put("auth/team/shop", `{"folder":"shop","fromTheFuture":1}`)
 
-	wantErr(t, "replacing it", errorOf(n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop"})), oci.ErrConflict)
+	wantErr(t, "replacing it", errorOf(n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop"}, admin.TeamEdit{})), oci.ErrConflict)
 	wantErr(t, "adding a robot to it", addRobotAs(t, n.OperatorManager(), "shop+ci"), oci.ErrNotFound)
-	wantErr(t, "adding another team", errorOf(n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "bank"})), nil)
+	wantErr(t, "adding another team", errorOf(n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "bank"}, admin.TeamEdit{})), nil)
 	wantErr(t, "removing it", errorOf(n.RemoveTeam(t.Context(), "test", "shop")), nil)
 }
 
@@ -215,7 +215,7 @@ func TestWarningsOfATeamEntry(t *testing.T) {
 	} {
 		entry := admin.TeamEntry{Name: "a", Folder: row.folder, Admins: []string{row.administrator}}
 
-		applied, err := house(t).PutTeam(t.Context(), "test", entry)
+		applied, err := house(t).PutTeam(t.Context(), "test", entry, admin.EditOf[admin.TeamEdit](entry))
 
 		if got := strings.Join(applied.Warnings, "\n"); err != nil || got != row.want {
 			t.Errorf("adding %+v returns %v and the warnings %q, want %q", entry, err, got, row.want)

@@ -72,7 +72,7 @@ func TestDenialOfEverythingWarnsWithTeams(t *testing.T) {
 	if out := n.mustApplyWithTeams(t, denial); strings.Contains(out, warning) {
 		t.Errorf("without teams: %s", out)
 	}
-	added, err := n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop", Admins: []string{"ann"}})
+	added, err := n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop", Admins: []string{"ann"}}, admin.TeamEdit{})
 	if err != nil || !strings.Contains(strings.Join(added.Warnings, "\n"), warning) {
 		t.Errorf("a new team: %v, with the warnings %q", err, added.Warnings)
 	}
@@ -189,7 +189,7 @@ func TestRemovedTeamLeavesNothingToItsSuccessor(t *testing.T) {
 	}
 	wantErr(t, "its administrator", addRobotAs(t, ann, "shop+ci"), oci.ErrDenied)
 	wantErr(t, "a robot without a team", addRobotAs(t, n.OperatorManager(), "shop+ci"), oci.ErrNotFound)
-	if _, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: "shop"}); err != nil {
+	if _, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: "shop"}, admin.TeamEdit{}); err != nil {
 		t.Fatal(err)
 	}
 	wantErr(t, "its robot", n.may(basic("shop+ci", teamRobotSecret), "shop/app", auth.Pull), oci.ErrUnauthorized)
@@ -207,7 +207,7 @@ func TestTeamChangesThatRace(t *testing.T) {
 		}
 	}
 	putTeam := func(name, folder string) error {
-		_, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: name, Folder: folder})
+		_, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: name, Folder: folder}, admin.TeamEdit{Folder: &folder})
 		return err
 	}
 	interleave(func() error { return putTeam("outer", "apps") })
@@ -248,7 +248,7 @@ func TestTeamsAndRobotsOfMeshAreBounded(t *testing.T) {
 		n.put(fmt.Sprintf("auth/account/t%d+r%d", i%498, i), robot)
 	}
 	putTeam := func(name string) error {
-		_, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: name, Admins: []string{"bob"}})
+		_, err := n.PutTeam(ctxOf(t), "test", admin.TeamEntry{Name: name, Admins: []string{"bob"}}, admin.TeamEdit{})
 		return err
 	}
 	wantErr(t, "the last team", putTeam("last"), nil)

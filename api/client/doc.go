@@ -35,6 +35,7 @@
 //	sites.go        sites that follow the mesh, their tokens and their pins
 //	mirror.go       upstreams and syncs
 //	webhooks.go     webhooks
+//	edits.go        adding an entry, with fields that are cleared if it exists
 //	access.go       accounts, tokens and the access policy
 //	teams.go        teams and their rules
 //	storage.go      garbage collection and scrubbing

@@ -27,7 +27,7 @@ func (c *Client) Registries(ctx context.Context) (admin.RegistryList, error) {
 	return list, err
 }
 
-// AddUpstream starts to mirror a registry, or replaces the settings of the one with that host.
+// AddUpstream starts to mirror a registry, or changes the one with that host, in which empty fields change nothing.
 func (c *Client) AddUpstream(ctx context.Context, upstream admin.Upstream) (admin.UpstreamChange, error) {
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPost, path: upstreamsPath, json: upstream})
 }
@@ -71,7 +71,7 @@ func (c *Client) Syncs(ctx context.Context) (admin.SyncList, error) {
 	return callJSON[admin.SyncList](ctx, c, request{method: http.MethodGet, path: syncsPath, tokenOptional: true})
 }
 
-// AddSync adds a sync, or replaces the one with the same Repo, and starts it.
+// AddSync adds a sync and starts it. If one has the same Repo, empty fields change nothing.
 func (c *Client) AddSync(ctx context.Context, sync admin.Sync) (admin.SyncChange, error) {
 	return callJSON[admin.SyncChange](ctx, c, request{method: http.MethodPost, path: syncsPath, json: sync})
 }

@@ -15,7 +15,7 @@ func (c *Client) Pins(ctx context.Context) (admin.PinList, error) {
 	return callJSON[admin.PinList](ctx, c, request{method: http.MethodGet, path: pinsPath, tokenOptional: true})
 }
 
-// AddPin makes a zone hold the matching images permanently. Adding a pin twice is no error.
+// AddPin makes a zone hold the matching images permanently. If the pin exists, empty fields change nothing.
 func (c *Client) AddPin(ctx context.Context, pin admin.Pin) (admin.PinChange, error) {
 	return callJSON[admin.PinChange](ctx, c, request{method: http.MethodPost, path: pinsPath, json: pin})
 }

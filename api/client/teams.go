@@ -18,7 +18,7 @@ func (c *Client) Teams(ctx context.Context) (admin.TeamList, error) {
 	return callJSON[admin.TeamList](ctx, c, request{method: http.MethodGet, path: teamsPath})
 }
 
-// PutTeam adds a team, or replaces its folder and administrators. Its rules and robots stay.
+// PutTeam adds a team. If it exists, empty fields change nothing, and its rules and robots stay.
 func (c *Client) PutTeam(ctx context.Context, team admin.TeamEntry) (admin.Applied, error) {
 	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPost, path: teamsPath, json: team})
 }

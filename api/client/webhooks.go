@@ -15,7 +15,7 @@ func (c *Client) Webhooks(ctx context.Context) (admin.WebhookList, error) {
 	return callJSON[admin.WebhookList](ctx, c, request{method: http.MethodGet, path: webhooksPath, tokenOptional: true})
 }
 
-// AddWebhook adds a webhook, or replaces the settings of the one with the same name.
+// AddWebhook adds a webhook. If one has the same name, empty fields change nothing.
 func (c *Client) AddWebhook(ctx context.Context, w admin.Webhook) (admin.WebhookChange, error) {
 	return callJSON[admin.WebhookChange](ctx, c, request{method: http.MethodPost, path: webhooksPath, json: w})
 }

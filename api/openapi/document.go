@@ -14,7 +14,7 @@ const introduction = `The API that the flotilla commands use. Every node serves 
 
 Later versions add fields, so a client must ignore those that it does not know. A node of an earlier version omits newer fields, even required ones. Every GET also answers HEAD.
 
-A node accepts unknown parameters and fields, and names them in the response's field "warnings", or else in its header Warning. No request with the parameter dry-run changes anything: an operation without a dry run responds with 400.
+A change with an unknown parameter or field gets 400, and is not made; the fields that a GET has returned are accepted. A POST of an existing entry keeps the fields that it omits. No request with the parameter dry-run changes anything: an operation without a dry run responds with 400.
 
 A request with the header Flotilla-Progress gets long responses in another format, which the manual describes in docs/reference/api.md.`
 

@@ -75,9 +75,11 @@ var hookOperations = map[string]struct {
 	run  func(context.Context, *recordingStore) (settings.Result, error)
 	want string
 }{
-	"Replace": {
+	"Add": {
 		func(ctx context.Context, s *recordingStore) (settings.Result, error) {
-			return settings.Replace(ctx, s, "alice", newKind(s), hook{Name: "B"}, func(_, _ hook) string { return "" })
+			return settings.Add(ctx, s, "alice", newKind(s), func(*settings.Plan) (hook, error) {
+				return hook{Name: "B"}, s.recordCall("edit")
+			})
 		},
 		"{a 1s hunter2}{b 0s }{c 1s hunter2}",
 	},

@@ -246,7 +246,8 @@ func TestEditKeepsAConcurrentChange(t *testing.T) {
 		}
 		return changes
 	}
-	if _, err := settings.Replace(t.Context(), store, "", kind, hook{Name: "a"}, func(_, _ hook) string { return "" }); err != nil {
+	newHook := func(*settings.Plan) (hook, error) { return hook{Name: "a"}, nil }
+	if _, err := settings.Add(t.Context(), store, "", kind, newHook); err != nil {
 		t.Fatal(err)
 	}
 	store.beforeCommit = func() { addTimeout(time.Minute) }

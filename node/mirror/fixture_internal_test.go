@@ -212,7 +212,7 @@ func parsePlatforms(names string) (platforms []v1.Platform) {
 // runSync adds a sync, and returns the outcome of its first run.
 func (m *loneMirror) runSync(s admin.Sync) admin.SyncStatus {
 	s.Repo = mirroredRepo
-	_, err := m.AddSync(m.t.Context(), "", s)
+	_, err := m.AddSync(m.t.Context(), "", s, admin.EditOf[admin.SyncEdit](s))
 	m.check(err)
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		if running, _ := m.scheduler.AnswerPeer(m.t.Context(), ""); len(running) == 0 {

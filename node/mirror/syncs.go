@@ -17,8 +17,8 @@ func CheckSync(s admin.Sync) error { return syncs.Check(s) }
 func (m *Mirror) Syncs(ctx context.Context) ([]admin.Sync, error) { return m.syncs.List(ctx) }
 
 // AddSync implements api.Syncer.
-func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	return m.syncs.Add(ctx, actor, s)
+func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync, edit admin.SyncEdit) (admin.SyncChange, error) {
+	return m.syncs.Add(ctx, actor, s, edit)
 }
 
 // EditSync implements api.MirrorEditor.

@@ -15,7 +15,6 @@ type Unknown struct {
 	// Parent names the enclosing fields, each followed by a dot. The elements of a list or a map share one Parent.
 	Parent string
 	Name   string
-	Value  json.RawMessage
 	// Known has the sorted names of the fields that the object may have.
 	Known []string
 }
@@ -27,6 +26,13 @@ func ListUnknown(text []byte, t reflect.Type) iter.Seq[Unknown] {
 		w := walker{yield: yield, fieldsByType: map[reflect.Type]fieldTypes{}}
 		w.walkValue(text, t, "")
 	}
+}
+
+// Has reports whether the struct type t has a field that takes the JSON name.
+func Has(t reflect.Type, name string) bool {
+	fields := fieldTypes{}
+	fields.addFieldsOf(t)
+	return fields.find(name) != nil
 }
 
 // fieldTypes has the types of a struct's fields by their JSON names.
@@ -72,7 +78,7 @@ func (w walker) walkStruct(text json.RawMessage, t reflect.Type, parent string) 
 		if fieldType := fields.find(name); fieldType != nil {
 			goesOn = w.walkValue(object[name], fieldType, parent+name+".")
 		} else {
-			goesOn = w.yield(Unknown{Parent: parent, Name: name, Value: object[name], Known: slices.Sorted(maps.Keys(fields))})
+			goesOn = w.yield(Unknown{Parent: parent, Name: name, Known: slices.Sorted(maps.Keys(fields))})
 		}
 		if !goesOn {
 			return false

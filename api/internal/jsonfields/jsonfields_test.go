@@ -54,8 +54,8 @@ func TestListUnknown(t *testing.T) {
 
 func TestListUnknownStopsOnRequest(t *testing.T) {
 	for field := range ListUnknown([]byte(`{"list":[{"a":7,"b":1},{"c":1}],"x":1}`), reflect.TypeFor[outer]()) {
-		if string(field.Value) != "7" || strings.Join(field.Known, " ") != "tag" {
-			t.Errorf("the first unknown field is %+v, want the value 7 beside the field tag", field)
+		if field.Name != "a" || strings.Join(field.Known, " ") != "tag" {
+			t.Errorf("the first unknown field is %+v, want the name a beside the field tag", field)
 		}
 		break
 	}

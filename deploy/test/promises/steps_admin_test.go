@@ -35,9 +35,12 @@ func (s step) zonePin() admin.Pin {
 
 func (w *world) addPin(ctx context.Context, s step) error {
 	if isSite(s.at) {
-		return errorOf(w.operator().AddSitePin(ctx, s.sitePin()))
+		// The step describes the whole pin, so it clears what an earlier one has set.
+		pin := s.sitePin()
+		edit := admin.SitePinEdit{Platforms: append([]string{}, pin.Platforms...), Together: &pin.Together}
+		return errorOf(w.operator().AddOrEditSitePin(ctx, pin, edit))
 	}
-	return errorOf(w.operator().AddPin(ctx, s.zonePin()))
+	return errorOf(w.operator().AddOrEditPin(ctx, s.zonePin(), admin.PinEdit{Platform: new(s.apiPlatform())}))
 }
 
 func (w *world) removePin(ctx context.Context, s step) error {
@@ -102,13 +105,18 @@ func (w *world) setGoal(ctx context.Context, s step) error {
 
 // addSync syncs the mirrored repository, or the step's pattern. how is "prune", or "exclude" to leave out the tag.
 func (w *world) addSync(ctx context.Context, s step) error {
-	added := admin.Sync{Repo: cmp.Or(s.repo, mirroredRepo), Platforms: strings.Fields(s.apiPlatform()), Prune: s.how == "prune"}
+	added := admin.SyncEdit{
+		Tags:        []string{},
+		ExcludeTags: []string{},
+		Platforms:   strings.Fields(s.apiPlatform()),
+		Prune:       new(s.how == "prune"),
+	}
 	if s.how == "exclude" {
 		added.ExcludeTags = []string{s.tag}
 	} else {
 		added.Tags = strings.Fields(s.tag)
 	}
-	return errorOf(w.operator().AddSync(ctx, added))
+	return errorOf(w.operator().AddOrEditSync(ctx, cmp.Or(s.repo, mirroredRepo), added))
 }
 
 // setUpstream sets the upstream "offline" or "online".

@@ -286,7 +286,7 @@ func (f *fixture) addSiteWithRights(name string, allow ...string) error {
 }
 
 func (f *fixture) pinAtSites(pin admin.SitePin) {
-	_, err := f.centre.AddPin(f.Context(), "root", pin)
+	_, err := f.centre.AddPin(f.Context(), "root", pin, admin.EditOf[admin.SitePinEdit](pin))
 	f.must(err)
 }
 

@@ -58,18 +58,6 @@ func TestSitesHoldImagesByDigestAndFromAList(t *testing.T) {
 	})
 }
 
-func TestTheWarningOfAReplacedListAsksForNoNeedlessRepetition(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		m := newTestMesh(t, 100)
-		m.pin(admin.SitePin{Site: "*", List: "pods.txt", Names: "pos/till:v1"})
-		warnings := m.pin(admin.SitePin{Site: "*", List: "pods.txt", Names: "pos/till:v2"})
-		if !strings.Contains(fmt.Sprint(warnings), "drops names [pos/till:v1]; if you did not mean that,") {
-			t.Errorf("warnings: %q", warnings)
-		}
-	})
-}
-
 // attachStatement attaches a Sigstore bundle, whose media type is the same for signatures and attestations.
 func (m *testMesh) attachStatement(repo string, subject digest.Digest, predicateType, content string) digest.Digest {
 	const bundleType = "application/vnd.dev.sigstore.bundle.v0.3+json"

@@ -197,8 +197,7 @@ func TestAPinWarnsOfPlatformsThatAnImageLacks(t *testing.T) {
 			t.Errorf("a pin with one platform that exists: %q", warnings)
 		}
 		warnings := m.pin(admin.SitePin{Site: "*", Repo: "pos/*", Platforms: []string{"linux/amr64"}})
-		if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "pos/till:stable has no image for linux/amr64") ||
-			!strings.Contains(warnings[1], "drops platforms [linux/amd64, linux/arm64]") {
+		if len(warnings) != 1 || !strings.HasPrefix(warnings[0], "pos/till:stable has no image for linux/amr64") {
 			t.Errorf("a pin with a mistyped platform: %q", warnings)
 		}
 	})

@@ -93,7 +93,11 @@ func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SitePropos
 		}
 	}
 	if proposal.AddPin != nil {
-		pin, err := kind.Normalize(plan, *proposal.AddPin)
+		edit := cmp.Or(proposal.AddPinEdit, new(admin.EditOf[admin.SitePinEdit](*proposal.AddPin)))
+		pin, err := kind.applyEdit(plan, *proposal.AddPin, *edit)
+		if err == nil {
+			pin, err = kind.Normalize(plan, pin)
+		}
 		if err == nil {
 			err = kind.Put(ctx, plan, pin)
 		}

@@ -75,9 +75,10 @@ func (c *Centre) ListPins(ctx context.Context) (admin.SitePinList, error) {
 }
 
 // AddPin implements api.Fleet.
-func (c *Centre) AddPin(ctx context.Context, actor string, p admin.SitePin) (admin.PinChange, error) {
-	result, err := settings.Replace(ctx, c.cfg.Settings, actor, pinKind{c}, p, func(_, _ admin.SitePin) string {
-		return "if you did not mean that, add the pin again with all its flags and images"
+func (c *Centre) AddPin(ctx context.Context, actor string, p admin.SitePin, edit admin.SitePinEdit) (admin.PinChange, error) {
+	kind := pinKind{c}
+	result, err := settings.Add(ctx, c.cfg.Settings, actor, kind, func(plan *settings.Plan) (admin.SitePin, error) {
+		return kind.applyEdit(plan, p, edit)
 	})
 	return admin.PinChange(result), err
 }
@@ -114,19 +115,37 @@ func (k pinKind) Normalize(plan *settings.Plan, p admin.SitePin) (admin.SitePin,
 	if err != nil {
 		return p, err
 	}
-	p.Repo, _ = resolve(p.Repo)
+	p = normalizeIdentity(p, resolve)
 	if p.Names, err = p.Names.Resolve(resolve); err != nil {
 		return p, err
 	}
 	p.Attachments = sortedSet(p.Attachments)
-	if p.Tag == "*" {
-		p.Tag = ""
-	}
-	p.Labels, p.Platforms = sortedSet(p.Labels), sortedSet(p.Platforms)
+	p.Platforms = sortedSet(p.Platforms)
 	if slices.ContainsFunc(p.Platforms, func(platform string) bool { return platform == "" || strings.Contains(platform, ",") }) {
 		return p, oci.ErrUnsupported.Because("each platform is an entry of its own, such as linux/arm64")
 	}
 	return p, p.Check()
+}
+
+// normalizeIdentity normalizes the fields that identify a pin.
+func normalizeIdentity(p admin.SitePin, resolve settings.PatternResolver) admin.SitePin {
+	p.Labels = sortedSet(p.Labels)
+	p.Repo, _ = resolve(p.Repo)
+	if p.Tag == "*" {
+		p.Tag = ""
+	}
+	return p
+}
+
+// applyEdit returns the stored form of p, or else p, with the fields that edit names.
+func (k pinKind) applyEdit(plan *settings.Plan, p admin.SitePin, edit admin.SitePinEdit) (admin.SitePin, error) {
+	resolve, err := k.c.cfg.PatternResolver(plan)
+	if err != nil {
+		return p, err
+	}
+
+	old, err := settings.StoredOr(plan, k, normalizeIdentity(p, resolve))
+	return edit.Apply(old), err
 }
 
 func sortedSet(texts []string) []string { return slices.Compact(slices.Sorted(slices.Values(texts))) }

@@ -124,9 +124,18 @@ func (s *Service) Pins(ctx context.Context) ([]admin.Pin, error) {
 }
 
 // AddPin implements api.Pinner.
-func (s *Service) AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
-	result, err := settings.Replace(ctx, s.cfg.Settings, actor, pinKind{s}, p, func(_, _ admin.Pin) string {
-		return "if you did not mean that, add the pin again with all its flags and images"
+func (s *Service) AddPin(ctx context.Context, actor string, p admin.Pin, edit admin.PinEdit) (admin.PinChange, error) {
+	kind := pinKind{s}
+	result, err := settings.Add(ctx, s.cfg.Settings, actor, kind, func(plan *settings.Plan) (admin.Pin, error) {
+		resolve, err := s.cfg.Mirror.PatternResolver(plan)
+		if err != nil {
+			return p, err
+		}
+
+		resolved := p
+		resolved.Repo, _ = resolve(p.Repo)
+		old, err := settings.StoredOr(plan, kind, resolved)
+		return edit.Apply(old), err
 	})
 	return admin.PinChange(result), err
 }

@@ -63,7 +63,7 @@ func newFixture(t testing.TB, repos int) *fixture {
 	var tasks sync.WaitGroup
 	tasks.Go(func() { f.centre.Run(t.Context()) })
 	t.Cleanup(tasks.Wait)
-	_, err := f.centre.AddPin(t.Context(), "root", admin.SitePin{Site: "*", Repo: "pos/**", Tag: "stable", Together: true})
+	_, err := f.centre.AddPin(t.Context(), "root", admin.SitePin{Site: "*", Repo: "pos/**", Tag: "stable", Together: true}, admin.SitePinEdit{})
 	f.must(err)
 	return f
 }

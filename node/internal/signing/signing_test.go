@@ -265,7 +265,7 @@ func TestStatusWarnsOfARuleThatMatchesMirroredRepositories(t *testing.T) {
 			Advise:   func(*settings.Plan, admin.Upstream, string) error { return nil },
 			Log:      b.cfg.Log,
 		})
-		_, err := store.Add(t.Context(), "ann", admin.Upstream{Host: "a.example"})
+		_, err := store.Add(t.Context(), "ann", admin.Upstream{Host: "a.example"}, admin.UpstreamEdit{})
 		b.must(err)
 
 		if lines := b.Warnings(); len(lines) != 1 || !strings.Contains(lines[0], "matches mirrored repositories") {

@@ -10,10 +10,26 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Add adds an upstream, or replaces all settings of the one with the same host.
-func (s *Store) Add(ctx context.Context, actor string, spec admin.Upstream) (settings.Result, error) {
-	return settings.Replace(ctx, s.cfg.Settings, actor, s, spec, func(_, _ admin.Upstream) string {
-		return "flotilla upstream set changes only what it names"
+// Add applies edit to the upstream that has the host of spec. If there is none, it adds spec.
+func (s *Store) Add(ctx context.Context, actor string, spec admin.Upstream, edit admin.UpstreamEdit) (settings.Result, error) {
+	return settings.Add(ctx, s.cfg.Settings, actor, s, func(p *settings.Plan) (admin.Upstream, error) {
+		set, err := s.LoadFrom(p)
+		if err != nil {
+			return spec, err
+		}
+
+		old := set.byFolder[FolderOf(spec.Host)]
+		switch {
+		case old == nil || old.Removed:
+			return spec, nil
+		case old.TakenOver || spec.TakenOver: // the upstream has no connection or loses it, so no secret is kept
+			next := edit.Apply(old.Spec())
+			next.TakenOver = spec.TakenOver
+			return next, nil
+		case old.Offline && edit.Offline == nil:
+			p.Warnf("%s stays offline; to contact it, run flotilla upstream online %s", spec.Host, QuoteHost(spec))
+		}
+		return s.applyEdit(p, old, edit)
 	})
 }
 
@@ -29,18 +45,33 @@ func (s *Store) Edit(ctx context.Context, actor, host string, edit admin.Upstrea
 		if err := old.checkEditable(); err != nil {
 			return admin.Upstream{}, err
 		}
-		next, err := Normalize(edit.Apply(old.Spec()))
-		if err != nil {
-			return next, err
-		}
-		removesPassword := len(old.Sealed) > 0 && edit.Password != nil && *edit.Password == ""
 		removal = ""
-		if removesPassword {
-			removal = "- upstream: " + next.Host + ", with a password\n"
+		if old.losesPassword(edit) {
+			removal = "- upstream: " + old.Spec().Host + ", with a password\n"
 		}
-		return next, s.carryOverSecrets(p, old, next, removesPassword)
+		return s.applyEdit(p, old, edit)
 	})
 	return admin.Applied{Changes: changes + removal, Everywhere: result.Everywhere, Warnings: result.Warnings}, err
+}
+
+// applyEdit returns old with the fields that edit names, and stages the secrets that it keeps.
+func (s *Store) applyEdit(p *settings.Plan, old *Upstream, edit admin.UpstreamEdit) (admin.Upstream, error) {
+	next := edit.Apply(old.Spec())
+
+	// A URL such as https://HOST/v2/PREFIX names the prefix too.
+	if _, path := splitURL(next.URL); edit.Prefix == nil && strings.HasPrefix(path, "v2/") {
+		next.Prefix = ""
+	}
+
+	next, err := Normalize(next)
+	if err != nil {
+		return next, err
+	}
+	return next, s.carryOverSecrets(p, old, next, old.losesPassword(edit))
+}
+
+func (u *Upstream) losesPassword(edit admin.UpstreamEdit) bool {
+	return len(u.Sealed) > 0 && edit.Password != nil && *edit.Password == ""
 }
 
 // checkEditable returns ErrConflict unless u has all its settings, and they are in effect.

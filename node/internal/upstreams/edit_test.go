@@ -110,8 +110,8 @@ func TestEditRefusesWhatIsNotMirrored(t *testing.T) {
 
 func TestReplacementWarnsOfWiderAccess(t *testing.T) {
 	t.Parallel()
-	check := func(way string, result settings.Result, err error, more ...string) {
-		for _, want := range append(more, "outside allow [lib/**]", "deny [lib/keys] no longer", "outside the zones [east]") {
+	check := func(way string, result settings.Result, err error) {
+		for _, want := range []string{"outside allow [lib/**]", "deny [lib/keys] no longer", "outside the zones [east]"} {
 			if err != nil || !says(strings.Join(result.Warnings, "\n"), want) {
 				t.Errorf("%s: %q lacks %q, %v", way, result.Warnings, want, err)
 			}
@@ -119,12 +119,13 @@ func TestReplacementWarnsOfWiderAccess(t *testing.T) {
 	}
 	m := newMemoryMesh()
 	for range 2 {
-		if result, err := m.Add(t.Context(), "test", privateUpstream()); err != nil || len(result.Warnings) > 0 {
+		if result, err := m.Add(t.Context(), "test", privateUpstream(), admin.UpstreamEdit{}); err != nil || len(result.Warnings) > 0 {
 			t.Errorf("nothing is dropped: %q, %v", result.Warnings, err)
 		}
 	}
-	result, err := m.Add(t.Context(), "test", admin.Upstream{Host: "a.example", Username: "ann", Password: "old"})
-	check("add", result, err, "drops allow [lib/**], deny [lib/keys], zones [east]; flotilla upstream set")
+	clearing := admin.UpstreamEdit{Allow: []string{}, Deny: []string{}, Zones: []string{}}
+	result, err := m.Add(t.Context(), "test", admin.Upstream{Host: "a.example"}, clearing)
+	check("add", result, err)
 
 	if got := m.add(t, privateUpstream()); got != "" {
 		t.Errorf("narrower access: %s", got)

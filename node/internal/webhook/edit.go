@@ -10,6 +10,25 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
+// Add implements api.Webhooks.
+func (s *Service) Add(ctx context.Context, actor string, w admin.Webhook, edit admin.WebhookEdit) (admin.WebhookChange, error) {
+	if w.URL == "" { // a webhook always has a URL, so an empty one clears nothing
+		edit.URL = nil
+	}
+
+	result, err := settings.Add(ctx, s.cfg.Settings, actor, editingStore{s.store}, func(p *settings.Plan) (admin.Webhook, error) {
+		hooks, err := s.store.loadFrom(p)
+		if err != nil {
+			return w, err
+		}
+		if old := findHook(hooks, w.Name); old != nil {
+			return s.applyEdit(p, old, edit)
+		}
+		return w, nil
+	})
+	return admin.WebhookChange(result), err
+}
+
 // Edit implements api.WebhookEditor. It decrypts no secret in order to keep it, so it also repairs a
 // webhook after a restore.
 func (s *Service) Edit(ctx context.Context, actor, name string, edit admin.WebhookEdit) (admin.Applied, error) {
@@ -19,29 +38,44 @@ func (s *Service) Edit(ctx context.Context, actor, name string, edit admin.Webho
 		if err != nil {
 			return admin.Webhook{}, err
 		}
-		next, err := normalize(edit.Apply(old.Webhook), s.cfg.IsValidZone)
+
 		removal = ""
-		switch {
-		case err != nil:
-			return next, err
-		case next.URL == "":
-			return next, oci.ErrUnsupported.Because("the webhook %s needs a URL", name)
-		case old.SealedSecret == nil || next.Secret != "":
-		case edit.Secret != nil:
-			unsigned := old.record
-			unsigned.SealedSecret = nil
+		if old.losesSecret(edit) {
 			removal = "- webhook " + name + ": secret\n"
-			return next, s.store.table.Put(p, name, unsigned)
-		case originOf(next.URL) != originOf(old.URL):
-			return next, oci.ErrUnsupported.Because("the stored secret of the webhook %s is not used for another server: give it again with --secret-stdin, or remove it with --no-secret", name)
 		}
-		return next, nil
+		return s.applyEdit(p, old, edit)
 	})
 	return admin.Applied{Changes: changes + removal, Everywhere: result.Everywhere, Warnings: result.Warnings}, err
 }
 
-// editingStore is a store that keeps the secret when the URL changes. Edit has checked that the server is
-// the same.
+// applyEdit returns old with the fields that edit names, and stages the removal of its secret if edit asks for that.
+// A secret must not reach another server, so an edit that would keep it for one is refused.
+func (s *Service) applyEdit(p *settings.Plan, old *hook, edit admin.WebhookEdit) (admin.Webhook, error) {
+	next, err := normalize(edit.Apply(old.Webhook), s.cfg.IsValidZone)
+	keepsSecret := old.SealedSecret != nil && next.Secret == ""
+
+	switch {
+	case err != nil:
+		return next, err
+	case next.URL == "":
+		return next, oci.ErrUnsupported.Because("the webhook %s needs a URL", old.Name)
+	case old.losesSecret(edit):
+		unsigned := old.record
+		unsigned.SealedSecret = nil
+		return next, s.store.table.Put(p, old.Name, unsigned)
+	case keepsSecret && originOf(next.URL) != originOf(old.URL):
+		return next, oci.ErrUnsupported.Because("the stored secret of the webhook %s is not used for another server: "+
+			"give it again with --secret-stdin, or remove it with --no-secret", old.Name)
+	}
+	return next, nil
+}
+
+func (h *hook) losesSecret(edit admin.WebhookEdit) bool {
+	return h.SealedSecret != nil && edit.Secret != nil && *edit.Secret == ""
+}
+
+// editingStore is a store that keeps the secret when the URL changes. applyEdit has checked that the server
+// is the same.
 type editingStore struct{ *store }
 
 // Put implements settings.Kind.

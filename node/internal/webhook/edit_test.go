@@ -1,7 +1,9 @@
 package webhook
 
 import (
+	"fmt"
 	"net/http"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -88,20 +90,38 @@ func TestChangeOfTheSecretLeavesTheRestOfTheWebhook(t *testing.T) {
 	})
 }
 
-func TestReplacementWarnsOfDroppedFilters(t *testing.T) {
+func TestSecondAddKeepsWhatItOmits(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a := m.newNode("a")
-		narrow := admin.Webhook{Name: "a", URL: "https://a.invalid", Repositories: []string{"release/**"}, Tags: []string{"v*"}, Format: admin.FormatDistribution, Zone: "east"}
+		narrow := admin.Webhook{Name: "a", URL: "https://a.invalid", Secret: "key", Repositories: []string{"release/**"}, Tags: []string{"v*"}, Format: admin.FormatDistribution, Zone: "east"}
 		if got := append(a.add(narrow), a.add(narrow)...); len(got) > 0 {
 			t.Errorf("nothing is dropped: %q", got)
 		}
-		got := strings.Join(a.add(admin.Webhook{Name: "a"}), "\n")
-		for _, want := range []string{
-			"drops repositories [release/**], tags [v*], format distribution, zone east; flotilla webhook set",
-			"gets events outside repositories [release/**] and tags [v*]", "outside zone east",
-		} {
+
+		a.add(admin.Webhook{Name: "a", Batch: 2})
+		want := narrow
+		want.Batch = 2
+		want.Secret = ""
+		h, err := a.store.find(a.cfg.Settings, "a")
+		m.must(err)
+		if !reflect.DeepEqual(h.Webhook, want) || h.SealedSecret == nil {
+			t.Errorf("adding it with a batch leaves %+v, want %+v with its secret", h.Webhook, want)
+		}
+
+		for _, url := range []string{"https://b.invalid", "https://a.invalid:8443", "http://a.invalid"} {
+			_, err := a.Add(t.Context(), "ann", admin.Webhook{Name: "a", URL: url}, admin.WebhookEdit{URL: &url})
+			if !strings.Contains(fmt.Sprint(err), "not used for another server") {
+				t.Errorf("adding it with %s returns %v, want a refusal to keep the secret", url, err)
+			}
+		}
+
+		clearing := admin.WebhookEdit{Repositories: []string{}, Tags: []string{}, Zone: new("")}
+		done, err := a.Add(t.Context(), "ann", admin.Webhook{Name: "a"}, clearing)
+		m.must(err)
+		got := strings.Join(done.Warnings, "\n")
+		for _, want := range []string{"gets events outside repositories [release/**] and tags [v*]", "outside zone east"} {
 			if !strings.Contains(got, want) {
 				t.Errorf("%q lacks %q", got, want)
 			}

@@ -198,7 +198,7 @@ func (m *testMesh) push(repo, content string, tags ...string) digest.Digest {
 
 func (n *testNode) add(w admin.Webhook) []string {
 	n.mesh.Helper()
-	result, err := n.Add(n.mesh.Context(), "ann", w)
+	result, err := n.Add(n.mesh.Context(), "ann", w, admin.EditOf[admin.WebhookEdit](w))
 	n.mesh.must(err)
 	return result.Warnings
 }

@@ -104,14 +104,6 @@ func (s *Service) List(ctx context.Context) (admin.WebhookList, error) {
 	return admin.WebhookList{Webhooks: append([]admin.Webhook{}, specs...)}, err
 }
 
-// Add implements api.Webhooks.
-func (s *Service) Add(ctx context.Context, actor string, w admin.Webhook) (admin.WebhookChange, error) {
-	result, err := settings.Replace(ctx, s.cfg.Settings, actor, s.store, w, func(_, _ admin.Webhook) string {
-		return "flotilla webhook set changes only what it names"
-	})
-	return admin.WebhookChange(result), err
-}
-
 // Remove implements api.Webhooks.
 func (s *Service) Remove(ctx context.Context, actor, name string) (admin.WebhookChange, error) {
 	result, err := settings.Delete(ctx, s.cfg.Settings, actor, s.store, admin.Webhook{Name: name})

@@ -15,9 +15,6 @@ func PolicyCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(GetCommand("Same as flotilla get"), ApplyCommand("Same as flotilla apply"))
-	for _, sub := range c.Commands() {
-		sub.Args = cli.IgnoreArguments
-	}
 	return c
 }
 

@@ -41,29 +41,39 @@ func teamAddCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:     "add NAME",
-		Short:   "Add a team, or replace its folder and administrators",
-		Long:    "Add a team. For an existing team, omitted flags return to their defaults; its rules and robots stay.",
+		Short:   "Add a team, or change its folder and administrators",
+		Long:    "Add a team, or change an existing one, whose rules and robots stay.\n\n" + frame.AddHelp,
 		Example: `  flotilla team add shop --admin ann --admin group:shop-leads`,
 		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			entry.Name = args[0]
+			edit := admin.TeamEdit{
+				Folder: frame.IfGiven(c, "folder", entry.Folder),
+				Admins: frame.ListIfGiven(c, "admin", entry.Admins),
+			}
 			done, err := cli.Proposal[cli.Change]{
 				Preview: "The team " + entry.Name + " would be saved.",
 				Send: func(mesh *client.Client) (cli.Change, error) {
-					applied, err := mesh.PutTeam(c.Context(), entry)
+					applied, err := mesh.AddOrEditTeam(c.Context(), entry.Name, edit)
 					return cli.Change{Everywhere: applied.Everywhere, Warnings: applied.Warnings}, err
 				},
 			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
-			text := fmt.Sprintf("the team %s was saved, with the folder %s; administrators: %s", entry.Name, cmp.Or(entry.Folder, entry.Name), cmp.Or(strings.Join(entry.Admins, ", "), "none"))
+
+			// The change is made, so a team that cannot be read is no failure.
+			text := "the team " + entry.Name + " was saved"
+			if team, err := fetchTeam(c.Context(), r.Client(), entry.Name); err == nil {
+				admins := cmp.Or(strings.Join(team.Admins, ", "), "none")
+				text += fmt.Sprintf(", with the folder %s; administrators: %s", team.Folder, admins)
+			}
 			return cli.ReportChange(c, asJSON, done, text)
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, cli.LossesYesUsage)
+	confirm.AddFlags(c, cli.UnusedYesUsage)
 	c.Flags().StringVar(&entry.Folder, "folder", "", "repository prefix that belongs to the team (default: the team's name)")
 	c.Flags().StringSliceVar(&entry.Admins, "admin", nil, "an account, or a group as group:NAME, that administers the team; can be repeated")
 	return c

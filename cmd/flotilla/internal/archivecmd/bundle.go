@@ -172,7 +172,7 @@ Trusting a key again replaces its patterns. Without a key, list the trusted keys
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, cli.LossesYesUsage)
+	confirm.AddFlags(c, cli.UnusedYesUsage)
 	c.Flags().StringSliceVar(&patterns, "allow", nil, "pattern of the repositories that the key's bundles may change; repeatable")
 	cli.MarkRepositoryFlag(c, "allow")
 	c.Flags().BoolVar(&remove, "remove", false, "stop trusting the key, which may be given by its ID")

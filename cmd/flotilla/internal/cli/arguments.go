@@ -48,11 +48,3 @@ func AtMostOneArgument(what string) cobra.PositionalArgs {
 		return nil
 	}
 }
-
-// IgnoreArguments warns of positional arguments, for commands that a release has let take any.
-func IgnoreArguments(c *cobra.Command, args []string) error {
-	if len(args) > 0 {
-		Warnf(c, "%s takes no arguments, and ignores %q", c.CommandPath(), args)
-	}
-	return nil
-}

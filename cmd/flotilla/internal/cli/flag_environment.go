@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,6 +21,9 @@ func SetFlagsFromEnv(f *pflag.FlagSet, names []string) error {
 		if !set || IsFlagGiven(flag) || (names != nil && !slices.Contains(names, flag.Name)) {
 			return
 		}
+		if IsLinkVariable(name + "=" + value) {
+			return
+		}
 		value = trimQuotes(strings.TrimSpace(value))
 		if value == "" && names == nil { // an empty variable counts as unset, so the config file can set the flag
 			return
@@ -30,6 +34,14 @@ func SetFlagsFromEnv(f *pflag.FlagSet, names []string) error {
 	})
 	return errors.Join(errs...)
 }
+
+// linkVariable matches what Kubernetes sets for a service, and Docker for a linked container, whose name is flotilla or
+// begins with that.
+var linkVariable = regexp.MustCompile(`^FLOTILLA\w*?_(` +
+	`SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT(_[0-9]+_(TCP|UDP|SCTP)\w*)?=|ENV_\w+=|NAME=/[^/]+/[^/]+$)`)
+
+// IsLinkVariable reports whether Kubernetes or Docker has set a variable, which is given as NAME=VALUE.
+func IsLinkVariable(variable string) bool { return linkVariable.MatchString(variable) }
 
 // EnvVarName returns the name of the variable that sets a flag.
 func EnvVarName(flag string) string {

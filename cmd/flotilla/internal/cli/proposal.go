@@ -2,18 +2,19 @@ package cli
 
 import (
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 // LossesYesUsage is the help of --yes for a command that asks only if it takes something away.
 const LossesYesUsage = "do not ask for confirmation if the change removes or replaces something"
+
+// UnusedYesUsage is the help of --yes for a command that never asks.
+const UnusedYesUsage = "no effect: the command does not ask for confirmation"
 
 // Proposal is a change of a setting whose dry run is the real request, sent with client.DryRun.
 type Proposal[T ChangeResponse] struct {
@@ -24,7 +25,7 @@ type Proposal[T ChangeResponse] struct {
 	ReportLosses func(isPreview bool) (bool, error)
 }
 
-// Submit makes the change. If that takes something away, it first asks on a terminal. Without one it goes on, because
+// Submit makes the change. If ReportLosses finds any, it first asks on a terminal. Without one it goes on, because
 // scripts need not give --yes. A dry run ends with ErrNotConfirmed, or with the node's refusal.
 func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool) (done T, err error) {
 	mesh := RemoteOf(c).Client()
@@ -35,18 +36,15 @@ func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool)
 		return done, err
 	}
 
-	hasLosses := false
-	if confirm.DryRun || confirm.PrepareQuestion(c) {
+	if confirm.DryRun || (p.ReportLosses != nil && confirm.PrepareQuestion(c)) {
 		PreviewWarnings(c, Change(done).Warnings)
-		hasLosses = slices.ContainsFunc(Change(done).Warnings, admin.IsLossWarning)
 	}
 
+	hasLosses := false
 	if p.ReportLosses != nil {
-		hasMore, err := p.ReportLosses(confirm.DryRun || confirm.MayAsk(c))
-		if err != nil {
+		if hasLosses, err = p.ReportLosses(confirm.DryRun || confirm.MayAsk(c)); err != nil {
 			return done, err
 		}
-		hasLosses = hasLosses || hasMore
 	}
 
 	if confirm.DryRun {

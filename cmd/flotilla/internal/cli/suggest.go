@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/internal/spelling"
 )
 
 // subcommandSynonyms maps verbs of other programs to flotilla's subcommands, for suggestions. A key
@@ -56,7 +58,7 @@ func suggestSubcommandError(c *cobra.Command, name string, synonyms map[string]s
 			known = append(known, sub.Name())
 		}
 	}
-	meant := ClosestName(name, known)
+	meant := spelling.Closest(name, known)
 	verb := NormalizeKeyword(name)
 	other := cmp.Or(synonyms[c.Name()+" "+verb], synonyms[verb])
 	if first, _, _ := strings.Cut(other, " "); slices.Contains(known, first) {
@@ -66,42 +68,6 @@ func suggestSubcommandError(c *cobra.Command, name string, synonyms map[string]s
 		return NewUsageError(fmt.Errorf("unknown command %q; %s --help lists the commands", name, c.CommandPath()))
 	}
 	return NewUsageError(fmt.Errorf("unknown command %q; did you mean \"%s %s\"?", name, c.CommandPath(), meant))
-}
-
-// ClosestName returns the known name with the smallest edit distance to name. It returns "" if more
-// than three letters, or more than half of them, differ.
-func ClosestName(name string, known []string) string {
-	best, least := "", 4
-	for _, k := range known {
-		if d := EditDistance(name, k); d < least && 2*d <= len(k) {
-			best, least = k, d
-		}
-	}
-	return best
-}
-
-// EditDistance returns the Levenshtein distance of a and b.
-func EditDistance(a, b string) int {
-	if len(a) > 100 || len(b) > 100 { // bounds the work; no known name is this long
-		return 100
-	}
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		before := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			changed := before
-			if a[i] != b[j] {
-				changed++
-			}
-			before = row[j+1]
-			row[j+1] = min(changed, row[j]+1, before+1)
-		}
-	}
-	return row[len(b)]
 }
 
 // ExplainFlagError marks a mistake in the flags as a usage error. After an unknown command it reports that instead,

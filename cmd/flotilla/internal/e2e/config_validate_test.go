@@ -56,13 +56,14 @@ func TestValidateFindsMistakes(t *testing.T) {
 	l.says([]string{good}, "", "config", "validate", "--htpasswd", "none", "--skip-files")
 }
 
-// TestValidateWarnsWithoutStrict: settings that work, here or on another machine, pass.
-func TestValidateWarnsWithoutStrict(t *testing.T) {
+// TestValidateIsStrictByDefault: settings that work, here or on another machine, pass only with --strict=false.
+func TestValidateIsStrictByDefault(t *testing.T) {
 	t.Parallel()
 	l := newLaptop(t, build(t))
 	for _, flag := range []string{"--htpasswd=none", "--weight=0100", "--cache-size=80", "--data=~/fl"} {
 		name, _, _ := strings.Cut(flag, "=")
-		l.says([]string{"warning: " + name, "settings are valid"}, "", "config", "validate", flag)
+		l.says([]string{"warning: " + name, "settings are valid"}, "", "config", "validate", "--strict=false", flag)
+		l.fails(name, "", "config", "validate", flag)
 	}
 	l.fails("--replicas 0", "", "config", "validate", "--replicas=0")
 	l.fails("none.yaml", "", "config", "validate", "--apply=none.yaml")

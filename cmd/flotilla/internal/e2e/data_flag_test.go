@@ -17,6 +17,6 @@ func TestSecondDataDirectoryWinsWithWarning(t *testing.T) {
 			}
 		}
 	}
-	l.says([]string{"data  disk2"}, "", "config", "validate", "--data", "disk1", "--data", "disk2")
-	l.fails(warning, "", "config", "validate", "--data", "disk1", "--data", "disk2", "--strict")
+	l.says([]string{"data  disk2"}, "", "config", "validate", "--data", "disk1", "--data", "disk2", "--strict=false")
+	l.fails(warning, "", "config", "validate", "--data", "disk1", "--data", "disk2")
 }

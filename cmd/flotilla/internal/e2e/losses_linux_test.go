@@ -48,10 +48,6 @@ func TestTerminalAsksBeforeAnythingIsDropped(t *testing.T) {
 		{apply(`robots: [{name: first, admin: true}]`), "this removes the robot ci"},
 		{apply(`{rules: [], anonymous: {pull: [app]}}`), "- rule: who [ci]"},
 		{apply(`syncs: []`), "- sync"},
-		{"team add pos --admin first", "drops admins [ci]"},
-		{"pin add --site shop --repo app", "drops together"},
-		{"upstream add a.example --offline", "drops deny [x]"},
-		{"sync add a.example/app", "drops prune"},
 	} {
 		got := answer(row[0], "n")
 		shown, _, asks := strings.Cut(got.stderr, "Proceed?")
@@ -59,9 +55,9 @@ func TestTerminalAsksBeforeAnythingIsDropped(t *testing.T) {
 			t.Errorf("%q: %+v", row, got)
 		}
 	}
-	for line, reply := range map[string]string{"team add pos": "y", "sync add a.example/app --yes": "n"} {
-		if got := answer(line, reply); got.code != 0 || strings.Count(got.stderr, "drops") != 1 {
-			t.Errorf("%s: %+v", line, got)
+	for _, line := range []string{"team add pos --admin first", "upstream add a.example --deny="} {
+		if got := answer(line, "n"); got.code != 0 || strings.Contains(got.stderr, "Proceed?") {
+			t.Errorf("%s names what it changes, and needs no question: %+v", line, got)
 		}
 	}
 }

@@ -48,6 +48,10 @@ func ListCommand[T any](short string, fetch Fetcher[T], printText func(io.Writer
 	return ReportCommand(&cobra.Command{Use: "list", Short: short}, fetch, printText, nil)
 }
 
+// AddHelp is the part of the help that the add commands share, after a sentence about an existing entry.
+const AddHelp = `Omitted flags change nothing, and a flag that takes a list replaces the whole list. To
+clear a setting, give '', or =false for a switch.`
+
 // EditHelp is the part of the help that the set commands share.
 const EditHelp = `Omitted flags change nothing, and a flag that takes a list replaces the whole list. To
 return a setting to its default, give '', or 0 for a number or a duration, or =false for
@@ -90,7 +94,7 @@ func (e Editor[E]) BuildCommand(c *cobra.Command) *cobra.Command {
 }
 
 // IfGiven returns the value of a flag for an edit, or nil if the flag was not given.
-func IfGiven[T string | bool | int | time.Duration](c *cobra.Command, flag string, value T) *T {
+func IfGiven[T ~string | bool | int | time.Duration](c *cobra.Command, flag string, value T) *T {
 	if !c.Flags().Changed(flag) {
 		return nil
 	}
@@ -147,9 +151,7 @@ func (m Remover[T]) BuildCommand(c *cobra.Command) *cobra.Command {
 			Preview: fmt.Sprintf("The %s %s would be removed.", m.Noun, name),
 			Send:    func(mesh *client.Client) (T, error) { return m.Send(mesh, c.Context(), name) },
 		}
-		if m.ReportLosses == nil {
-			confirm.Yes = true // the command names all that it removes
-		} else {
+		if m.ReportLosses != nil {
 			change.ReportLosses = func(isPreview bool) (bool, error) { return m.ReportLosses(c, r.Client(), isPreview) }
 		}
 		done, err := change.Submit(c, confirm, asJSON)
@@ -163,7 +165,7 @@ func (m Remover[T]) BuildCommand(c *cobra.Command) *cobra.Command {
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	yesUsage := "no effect: the command does not ask for confirmation"
+	yesUsage := cli.UnusedYesUsage
 	if m.ReportLosses != nil {
 		yesUsage = cli.LossesYesUsage
 	}

@@ -40,14 +40,16 @@ for a webhook. There are no events for pulls.`,
 // webhookFlags are the flags of webhook add and webhook set.
 type webhookFlags struct {
 	admin.Webhook
-	caFile      string
-	readsSecret bool
+	caFile        string
+	readsSecret   bool
+	removesSecret bool
 }
 
 func (w *webhookFlags) add(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&w.URL, "url", "", "URL of the receiver")
 	f.BoolVar(&w.readsSecret, "secret-stdin", false, "read the key of the signature in X-Signature from standard input")
+	f.BoolVar(&w.removesSecret, "no-secret", false, "remove the secret, so that requests are not signed")
 	f.StringVar(&w.SecretHeader, "secret-header", "", "also send the secret itself in this header, such as X-Webhook-Secret")
 	f.StringVar(&w.caFile, "receiver-ca", "", "PEM file of CAs to trust for the receiver, in addition to the system's")
 	f.StringSliceVar(&w.Repositories, "repo", nil, "pattern of repositories; may be repeated (default all)")
@@ -80,9 +82,38 @@ func (w *webhookFlags) read(c *cobra.Command) (hook admin.Webhook, err error) {
 	return hook, nil
 }
 
+// toEdit converts the flags that were given to c to the changes for a webhook.
+func (w *webhookFlags) toEdit(c *cobra.Command) (edit admin.WebhookEdit, _ error) {
+	if w.removesSecret && w.readsSecret {
+		return edit, cli.NewUsageError(errors.New("give either --secret-stdin or --no-secret"))
+	}
+	hook, err := w.read(c)
+	if err != nil {
+		return edit, err
+	}
+
+	edit = admin.WebhookEdit{
+		URL:          frame.IfGiven(c, "url", hook.URL),
+		SecretHeader: frame.IfGiven(c, "secret-header", hook.SecretHeader),
+		CA:           frame.IfGiven(c, "receiver-ca", hook.CA),
+		Repositories: frame.ListIfGiven(c, "repo", hook.Repositories),
+		Tags:         frame.ListIfGiven(c, "tag", hook.Tags),
+		Events:       frame.ListIfGiven(c, "event", hook.Events),
+		Format:       frame.IfGiven(c, "format", hook.Format),
+		ContentType:  frame.IfGiven(c, "content-type", hook.ContentType),
+		Batch:        frame.IfGiven(c, "batch", hook.Batch),
+		Registry:     frame.IfGiven(c, "registry", hook.Registry),
+		Zone:         frame.IfGiven(c, "zone", hook.Zone),
+		SkipCopies:   frame.IfGiven(c, "skip-copies", hook.SkipCopies),
+	}
+	if w.removesSecret || w.readsSecret {
+		edit.Secret = &hook.Secret
+	}
+	return edit, nil
+}
+
 func webhookSetCommand() *cobra.Command {
 	var flags webhookFlags
-	var removesSecret bool
 	c := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change some settings of a webhook, and keep the others",
@@ -95,24 +126,7 @@ scheme or host needs --secret-stdin or --no-secret.`,
 		Args: cli.OneArgument("name"),
 	}
 	flags.add(c)
-	c.Flags().BoolVar(&removesSecret, "no-secret", false, "remove the secret, so that requests are not signed")
-	read := func(c *cobra.Command) (edit admin.WebhookEdit, err error) {
-		if removesSecret && flags.readsSecret {
-			return edit, cli.NewUsageError(errors.New("give either --secret-stdin or --no-secret"))
-		}
-		w, err := flags.read(c)
-		edit = admin.WebhookEdit{
-			URL: frame.IfGiven(c, "url", w.URL), SecretHeader: frame.IfGiven(c, "secret-header", w.SecretHeader), CA: frame.IfGiven(c, "receiver-ca", w.CA),
-			Repositories: frame.ListIfGiven(c, "repo", w.Repositories), Tags: frame.ListIfGiven(c, "tag", w.Tags), Events: frame.ListIfGiven(c, "event", w.Events),
-			Format: frame.IfGiven(c, "format", w.Format), ContentType: frame.IfGiven(c, "content-type", w.ContentType), Batch: frame.IfGiven(c, "batch", w.Batch),
-			Registry: frame.IfGiven(c, "registry", w.Registry), Zone: frame.IfGiven(c, "zone", w.Zone), SkipCopies: frame.IfGiven(c, "skip-copies", w.SkipCopies),
-		}
-		if removesSecret || flags.readsSecret {
-			edit.Secret = &w.Secret
-		}
-		return edit, err
-	}
-	return frame.Editor[admin.WebhookEdit]{Read: read, Send: (*client.Client).EditWebhook}.BuildCommand(c)
+	return frame.Editor[admin.WebhookEdit]{Read: flags.toEdit, Send: (*client.Client).EditWebhook}.BuildCommand(c)
 }
 
 func webhookAddCommand() *cobra.Command {
@@ -122,38 +136,42 @@ func webhookAddCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a webhook, or replace its settings",
-		Long: `Add a webhook, or replace the settings of an existing one. A new webhook gets the
-changes from now on; an existing one keeps its pending events. Omitted flags return to
-their defaults, except that an omitted --url is kept, and an omitted secret is kept if
-the URL is unchanged. To change some settings and keep the others, use flotilla webhook set.
+		Short: "Add a webhook, or change its settings",
+		Long: `Add a webhook, or change an existing one as flotilla webhook set does. A new webhook gets
+the changes from now on; an existing one keeps its pending events.
+
+` + frame.AddHelp + `
 
 The secret and the URL are stored encrypted. Only the URL's host is shown again.`,
 		Example: `  flotilla webhook add flux --url https://flux.example/hook/0d5c --secret-stdin < token
   flotilla webhook add keel --url http://keel:9300/v1/webhooks/registry --format distribution
   flotilla webhook add audit --url https://audit.example --repo 'team-a/**' --event untagged,deleted`,
 		Args: cli.OneArgument("name"),
-		RunE: func(c *cobra.Command, _ []string) error {
+		RunE: func(c *cobra.Command, args []string) error {
 			if flags.Batch < 1 { // the API takes 0 for the default
 				return cli.NewUsageError(fmt.Errorf("--batch must be at least 1, not %d", flags.Batch))
 			}
-			w, err := flags.read(c)
+
+			name := args[0]
+			edit, err := flags.toEdit(c)
 			if err != nil {
 				return err
 			}
 			done, err := cli.Proposal[admin.WebhookChange]{
-				Preview: "The webhook " + w.Name + " would be saved.",
-				Send:    func(mesh *client.Client) (admin.WebhookChange, error) { return mesh.AddWebhook(c.Context(), w) },
+				Preview: "The webhook " + name + " would be saved.",
+				Send: func(mesh *client.Client) (admin.WebhookChange, error) {
+					return mesh.AddOrEditWebhook(c.Context(), name, edit)
+				},
 			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
-			return cli.ReportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
+			return cli.ReportChange(c, asJSON, done, "the webhook "+name+" was saved; flotilla webhook test sends an event")
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, cli.LossesYesUsage)
+	confirm.AddFlags(c, cli.UnusedYesUsage)
 	flags.add(c)
 	return c
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/systemd"
+	"github.com/flotilla-registry/flotilla/internal/spelling"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -48,19 +49,16 @@ func configValidateCommand() *cobra.Command {
 		Long: `Validate the settings that flotilla serve would use, and print those that are set. The
 command takes the flags of serve, and reads the same environment variables and the
 configuration file given by --config or FILE. A FILE whose name ends in .env contains
-lines such as FLOTILLA_ZONE=paris. Unknown settings are errors here,
-whereas serve only warns about them.
+lines such as FLOTILLA_ZONE=paris. Unknown settings and likely mistakes are errors.
 
 The command also reads the files that the settings name, and checks the data directory
 and the addresses. If FILE belongs to the systemd unit, it checks them as the unit's
 user, with its variables and against its sandbox. It starts no node and changes no file.
 
-The settings may be meant for another machine, so what these checks find is only a
-warning, unless root checks the unit's file. Likely mistakes are warnings too.
-With --strict or --apply, all of them are errors. A certificate that clients would
-refuse stays a warning, because it works behind a proxy that does not verify it.
-So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.`,
-		Example: `  flotilla config validate --strict /etc/flotilla/flotilla.env`,
+For the settings of another machine, add --skip-files. A certificate that clients would
+refuse is only a warning, because it works behind a proxy that does not verify it.
+So is a mistake in the AWS_* variables, which only a mesh with a bucket reads.`,
+		Example: `  flotilla config validate /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				return cli.NewUsageError(fmt.Errorf("flotilla config validate takes one file: %q", args[1]))
@@ -68,7 +66,8 @@ So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if len(args) == 1 && cli.NormalizeKeyword(filepath.Ext(args[0])) == ".env" {
+			isEnvFile := len(args) == 1 && cli.NormalizeKeyword(filepath.Ext(args[0])) == ".env"
+			if isEnvFile {
 				unit, err := loadEnvironment(args[0])
 				if err != nil {
 					return cli.NewUsageError(err)
@@ -83,10 +82,12 @@ So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.
 			if err != nil {
 				return err
 			}
+			// Unlike the environment, a node's own file is not shared with other programs.
+			unknown = slices.DeleteFunc(unknown, func(u unknownSetting) bool { return u.mayBeForeign && !isEnvFile })
 			for _, u := range unknown {
 				fmt.Fprintln(c.ErrOrStderr(), u)
 			}
-			if len(unknown) > 1 && len(args) == 1 && cli.NormalizeKeyword(filepath.Ext(args[0])) != ".env" {
+			if len(unknown) > 1 && len(args) == 1 && !isEnvFile {
 				fmt.Fprintln(c.ErrOrStderr(), "if this is the mesh's configuration document, validate it with --apply FILE")
 			}
 			if len(unknown) > 0 {
@@ -111,7 +112,7 @@ So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.
 	logs = addServeFlags(c.Flags(), &cfg)
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&v.skipFiles, "skip-files", false, "do not read the files that the settings name")
-	c.Flags().BoolVar(&v.isStrict, "strict", false, "fail for likely mistakes, and if a node could not start on this machine")
+	c.Flags().BoolVar(&v.isStrict, "strict", true, "fail for likely mistakes, and if a node could not start on this machine")
 	return c
 }
 
@@ -121,10 +122,10 @@ type validation struct {
 	unit                systemd.Unit // the installed service, if it reads the file that is checked
 }
 
-// checkConfig returns an error for settings that cannot work. Released scripts also validate the settings of
-// other machines, so a problem of this machine is a warning unless the node is known to run here.
+// checkConfig returns an error for settings that cannot work. With --strict=false, a problem of this machine is a
+// warning unless the node is known to run here.
 func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []error) error {
-	isStrict := v.isStrict || cfg.Apply != "" // every release that knows --apply is strict
+	isStrict := v.isStrict || cfg.Apply != ""
 	if isStrict && len(mistakes) > 0 {
 		return errors.Join(append(mistakes, cfg.Check())...)
 	}
@@ -153,7 +154,6 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 		return fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)
 	}
 	cli.PrintWarnings(c, strings.Split(err.Error(), "\n"))
-	cli.Warnf(c, "the settings do not fit this machine or user; --strict makes that an error, and --skip-files omits the check")
 	return nil
 }
 
@@ -234,7 +234,7 @@ func checkEnvName(name string) error {
 		return fmt.Errorf("systemd and docker do not read %.60q; begin the line with the name of the variable, without export", name)
 	}
 	first, rest, _ := strings.Cut(name, "_")
-	if first != "FLOTILLA" && cli.EditDistance(strings.ToUpper(first), "FLOTILLA") <= 2 {
+	if first != "FLOTILLA" && spelling.Distance(strings.ToUpper(first), "FLOTILLA") <= 2 {
 		return fmt.Errorf("unknown setting %.60q; did you mean %s?", name, cli.EnvVarName(rest))
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"regexp"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/internal/spelling"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
@@ -21,7 +23,7 @@ const maxConfigFileSize = 1 << 20
 
 // loadSettings fills in a node's flags from the environment and the configuration file. The command line
 // takes precedence over the environment, and the environment over the file. It returns the names that match
-// no setting. Unknown names do not stop a node, because the file may be written for a later version.
+// no setting.
 func loadSettings(f *pflag.FlagSet) ([]unknownSetting, error) {
 	if err := cli.SetFlagsFromEnv(f, nil); err != nil {
 		return nil, err
@@ -39,7 +41,11 @@ func loadSettings(f *pflag.FlagSet) ([]unknownSetting, error) {
 }
 
 // unknownSetting is a name in the environment or the configuration file that matches no flag.
-type unknownSetting struct{ source, name, suggestion string }
+type unknownSetting struct {
+	source, name, suggestion string
+	// mayBeForeign marks a variable that resembles no setting. The environment is shared, so another program may read it.
+	mayBeForeign bool
+}
 
 func (u unknownSetting) String() string {
 	text := fmt.Sprintf("%s: unknown setting %.60q", u.source, u.name)
@@ -49,28 +55,55 @@ func (u unknownSetting) String() string {
 	return text
 }
 
-// kubernetesServiceVar matches the variables that Kubernetes injects for services whose names start
-// with flotilla.
-var kubernetesServiceVar = regexp.MustCompile(`^FLOTILLA_(.+_)?(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT(_[0-9]+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)=`)
-
-// findUnknownEnvVars returns the FLOTILLA_ variables that no command reads.
+// findUnknownEnvVars returns the variables that no command reads, if they begin with FLOTILLA_ or resemble a setting.
 func findUnknownEnvVars(f *pflag.FlagSet, environ []string) (unknownNames []unknownSetting) {
-	const prefix = "FLOTILLA_" // removed before comparing names, or all of them would look similar
-	known := []string{"SERVER", "CA"}
-	f.VisitAll(func(flag *pflag.Flag) { known = append(known, strings.TrimPrefix(cli.EnvVarName(flag.Name), prefix)) })
+	var settings []string
+	f.VisitAll(func(flag *pflag.Flag) { settings = append(settings, cli.EnvVarName(flag.Name)) })
+
+	known := slices.Clone(settings)
+	for _, flagOfOtherCommand := range []string{"server", "ca", "machine", "cluster", "runtime-socket"} {
+		known = append(known, cli.EnvVarName(flagOfOtherCommand))
+	}
+
 	for _, variable := range environ {
 		name, _, _ := strings.Cut(variable, "=")
-		short, ours := strings.CutPrefix(name, prefix)
-		if !ours || kubernetesServiceVar.MatchString(variable) || slices.Contains(known, short) {
+		if slices.Contains(known, name) || cli.IsLinkVariable(variable) {
 			continue
 		}
-		meant := cli.ClosestName(short, known)
-		if meant != "" {
-			meant = prefix + meant
+
+		meant := findMeantVariable(name, settings)
+		if meant != "" || strings.HasPrefix(name, envPrefix) {
+			unknown := unknownSetting{source: "environment", name: name, suggestion: meant, mayBeForeign: meant == ""}
+			unknownNames = append(unknownNames, unknown)
 		}
-		unknownNames = append(unknownNames, unknownSetting{"environment", name, meant})
 	}
 	return unknownNames
+}
+
+const envPrefix = "FLOTILLA_"
+
+// pathSuffix matches what people add to the name of a setting that takes a path.
+var pathSuffix = regexp.MustCompile(`_(FILE|DIR|PATH)$`)
+
+// findMeantVariable returns the variable of which name is a near miss, or "". A near miss stops a node, so the limit
+// is tighter than that of a suggestion: FLOTILLA_HOME is not taken for FLOTILLA_NAME.
+func findMeantVariable(name string, variables []string) (meant string) {
+	const lettersPerMistake = 7
+
+	name = strings.ToUpper(name)
+	if withoutSuffix := pathSuffix.ReplaceAllString(name, ""); slices.Contains(variables, withoutSuffix) {
+		return withoutSuffix
+	}
+
+	least := math.MaxInt
+	for _, variable := range variables {
+		limit := 1 + len(strings.TrimPrefix(variable, envPrefix))/lettersPerMistake
+		if d := spelling.Distance(name, variable); d <= limit && d < least {
+			meant = variable
+			least = d
+		}
+	}
+	return meant
 }
 
 // setFlagsFromFile sets each flag that is still unset from a YAML mapping of flag names to values.
@@ -96,7 +129,11 @@ func setFlagsFromFile(f *pflag.FlagSet, path string) ([]unknownSetting, error) {
 		case name == "config":
 			err = errors.New("a configuration file cannot include another one")
 		case flag == nil:
-			unknownNames = append(unknownNames, unknownSetting{fmt.Sprintf("%s, line %d", path, key.Line), key.Value, cli.ClosestName(name, known)})
+			unknownNames = append(unknownNames, unknownSetting{
+				source:     fmt.Sprintf("%s, line %d", path, key.Line),
+				name:       key.Value,
+				suggestion: spelling.Closest(name, known),
+			})
 			continue
 		case seen[name]:
 			err = errors.New("appears twice")

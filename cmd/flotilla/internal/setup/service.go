@@ -77,7 +77,9 @@ func (s service) validate(ctx context.Context, flags ...string) (given map[strin
 		return nil, nil, err
 	}
 	var stderr strings.Builder
-	child := exec.CommandContext(ctx, program, append([]string{"config", "validate", "--json", s.envFile}, flags...)...)
+	// A likely mistake does not stop the node, so it must not stop its installation.
+	args := []string{"config", "validate", "--strict=false", "--json", s.envFile}
+	child := exec.CommandContext(ctx, program, append(args, flags...)...)
 	child.Stderr = &stderr
 
 	// The service gets no variable of the shell. The child drops the others itself, once it has found the unit.

@@ -132,15 +132,11 @@ func upstreamAddCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add HOST",
-		Short: "Start mirroring a registry, or replace its settings",
-		Long: `Start mirroring a registry, or replace its settings. HOST is the registry's host as
-it appears in image references. Omitted flags return to their defaults, except that an
-omitted password is kept if --username and --url are unchanged, and an omitted
---client-key if it fits --client-cert and --url is unchanged. To change some settings
-and keep the others, use flotilla upstream set.
+		Short: "Start mirroring a registry, or change its settings",
+		Long: `Start mirroring a registry, or change its settings as flotilla upstream set does. HOST is
+the registry's host as it appears in image references.
 
-Without --offline, an offline upstream goes online. Its tags then replace those that
-were pushed to the mesh, and a sync with --prune removes tags that it does not have.
+` + frame.AddHelp + `
 
 The host '*' is a fallback to another mesh. It serves, under unchanged names, every
 repository that this mesh does not hold and no other upstream covers. Clients can then
@@ -153,33 +149,31 @@ exclude.`,
   flotilla upstream add 1234.dkr.ecr.eu-west-1.amazonaws.com --helper ecr-login
   flotilla upstream add '*' --url https://registry.example --username shop --password-stdin < password`,
 		Args: cli.OneArgument("host"),
-		RunE: func(c *cobra.Command, args []string) (err error) {
+		RunE: func(c *cobra.Command, args []string) error {
 			if flags.keyFile != "" && flags.certFile == "" {
 				return cli.NewUsageError(errors.New("--client-key needs --client-cert"))
 			}
-			if err := flags.readFiles(); err != nil {
+			edit, err := flags.toEdit(c)
+			if err != nil {
 				return err
 			}
-			u := flags.Upstream
-			u.Host = args[0]
-			if flags.readsPassword {
-				if u.Password, err = readUpstreamPassword(c.InOrStdin()); err != nil {
-					return err
-				}
-			}
+
+			host := args[0]
 			done, err := cli.Proposal[admin.UpstreamChange]{
-				Preview: "The upstream " + u.Host + " would be saved.",
-				Send:    func(mesh *client.Client) (admin.UpstreamChange, error) { return mesh.AddUpstream(c.Context(), u) },
+				Preview: "The upstream " + host + " would be saved.",
+				Send: func(mesh *client.Client) (admin.UpstreamChange, error) {
+					return mesh.AddOrEditUpstream(c.Context(), host, edit)
+				},
 			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
-			return reportUpstreamChange(c, asJSON, done, "mirroring "+u.Host+"; flotilla mirror config sets up clients")
+			return reportUpstreamChange(c, asJSON, done, "mirroring "+host+"; flotilla mirror config sets up clients")
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, cli.LossesYesUsage)
+	confirm.AddFlags(c, cli.UnusedYesUsage)
 	flags.add(c)
 	return c
 }

@@ -79,7 +79,7 @@ func newTestStore(stored settings.Store) *Store {
 
 func mustAdd(t *testing.T, store *Store, s admin.Sync) {
 	t.Helper()
-	if _, err := store.Add(t.Context(), "ann", s); err != nil {
+	if _, err := store.Add(t.Context(), "ann", s, admin.EditOf[admin.SyncEdit](s)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -13,20 +13,36 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-// Add stores a sync, in place of one with the same pattern.
-func (st *Store) Add(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	result, err := settings.Replace(ctx, st.settings, actor, syncKind{st}, s, adviseOnReplacedSync)
+// Add applies edit to the sync that has the pattern of s. If there is none, it adds s.
+func (st *Store) Add(ctx context.Context, actor string, s admin.Sync, edit admin.SyncEdit) (admin.SyncChange, error) {
+	kind := syncKind{st}
+	result, err := settings.Add(ctx, st.settings, actor, kind, func(p *settings.Plan) (admin.Sync, error) {
+		normalized, err := kind.Normalize(p, s)
+		if err != nil {
+			return s, err
+		}
+		old, err := settings.StoredOr(p, kind, normalized)
+		if err != nil {
+			return s, err
+		}
+
+		next := edit.Apply(old)
+		warnOfReplacedTags(p, old, next)
+		return next, nil
+	})
 	return admin.SyncChange(result), err
 }
 
-// adviseOnReplacedSync says how to keep what next drops from old. An operator who adds REPO:v2 after REPO:v1
-// may expect a second sync, not a replacement.
-func adviseOnReplacedSync(old, next admin.Sync) string {
+// warnOfReplacedTags says how to keep the tags of old that next lacks. An operator who adds REPO:v2 after REPO:v1
+// may expect a second sync.
+func warnOfReplacedTags(p *settings.Plan, old, next admin.Sync) {
 	if len(next.Tags) == 0 || len(oci.UncoveredPatterns(old.Tags, next.Tags)) == 0 {
-		return "flotilla sync set changes only what it names"
+		return
 	}
+
 	both := slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.Tags, next.Tags))))
-	return "to keep the earlier tags too, run flotilla sync set '" + next.Repo + "' --tag '" + strings.Join(both, "' --tag '") + "'"
+	p.Warnf("this replaces the tags of the sync; to keep the earlier tags too, run flotilla sync set '%s' --tag '%s'",
+		next.Repo, strings.Join(both, "' --tag '"))
 }
 
 // Edit changes the fields of a sync that edit names.
