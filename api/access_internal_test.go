@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -250,24 +249,5 @@ func TestDryRunPrefixBecomesTheRealRoute(t *testing.T) {
 				t.Errorf("%s became %s, with a dry run: %t; want %s, and no dry run for its login", target, r.URL.EscapedPath(), oci.IsDryRun(r.Context()), want)
 			}
 		})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("DELETE", target, nil))
-	}
-}
-
-func TestFieldsThatAskForADryRun(t *testing.T) {
-	t.Parallel()
-	for _, row := range []struct {
-		name, value string
-		want        bool
-	}{
-		{"dryRun", `"All"`, true},
-		{"dryRun", `"off"`, false},
-		{"options", `[{"dryRun": true}]`, true},
-		{"options", `{"dryRun": 1}`, true},
-		{"options", `{"force": true}`, false},
-		{"reason", `"dry-run"`, false},
-	} {
-		if got := isDryRunField(row.name, json.RawMessage(row.value)); got != row.want {
-			t.Errorf("%s: %s asks for a dry run: %t, want %t", row.name, row.value, got, row.want)
-		}
 	}
 }

@@ -38,7 +38,7 @@ func TestChangeWithUnknownInputIsRefused(t *testing.T) {
 
 		for _, row := range []struct{ request, body, want string }{
 			{"DELETE " + tag + "&force=1", "", `parameter "force" is unknown`},
-			{"DELETE " + tag + "&dryRun=true", "", "did you mean dry-run?"},
+			{"DELETE /flotilla/v1/pins?zone=a&repo=app&dryRun=true", "", "did you mean dry-run?"},
 			{"DELETE " + tag + "&a=b;c", "", "malformed"},
 			{"DELETE " + tag + "&%0A%C3%A4=1", "", `"\n\u00e4"`},
 			{"DELETE " + tag, `{"preview": true}`, "takes no body"},

@@ -4,15 +4,19 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"maps"
 	"net/http"
+	"net/url"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
@@ -388,14 +392,21 @@ type accessRequest struct {
 
 var routeVariable = regexp.MustCompile(`\{(\w+)(?:=(\w+))?\}`)
 
+// defaultQueryOf names an absent image, as far as the route accepts those parameters.
+func defaultQueryOf(route string) string {
+	query := url.Values{"repo": {"app"}, "ref": {"absent"}}
+	if op, isDeclared := declaredOperations()[route]; isDeclared && !strings.HasPrefix(route, "GET ") {
+		maps.DeleteFunc(query, func(name string, _ []string) bool { return !slices.Contains(op.Params, name) })
+	}
+	return query.Encode()
+}
+
+var declaredOperations = sync.OnceValue(openapi.Operations)
+
 func parseAccessRequest(text string) accessRequest {
 	method, rest, _ := strings.Cut(text, " ")
 	target, body, _ := strings.Cut(rest, " ")
 	template, query, hasQuery := strings.Cut(target, "?")
-	if !hasQuery {
-		query = "repo=app&ref=absent"
-	}
-
 	path := routeVariable.ReplaceAllStringFunc(template, func(variable string) string {
 		match := routeVariable.FindStringSubmatch(variable)
 		if match[2] != "" {
@@ -404,6 +415,9 @@ func parseAccessRequest(text string) accessRequest {
 		return routeVariables[match[1]]
 	})
 	route := method + " " + routeVariable.ReplaceAllString(template, "{$1}")
+	if !hasQuery {
+		query = defaultQueryOf(route)
+	}
 	return accessRequest{route: route, method: method, path: path, query: query, body: body}
 }
 

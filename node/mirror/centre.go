@@ -123,6 +123,5 @@ func (m *Mirror) FollowCentre(ctx context.Context, c Centre) error {
 			return nil
 		}
 	}
-	_, err = m.Add(ctx, "", spec)
-	return err
+	return m.upstreams.PutCentre(ctx, spec)
 }

@@ -26,11 +26,19 @@ func (s *Store) Add(ctx context.Context, actor string, spec admin.Upstream, edit
 			next := edit.Apply(old.Spec())
 			next.TakenOver = spec.TakenOver
 			return next, nil
+		case old.Pending: // it is offline only until it has been added
+			edit.Offline = &spec.Offline
 		case old.Offline && edit.Offline == nil:
 			p.Warnf("%s stays offline; to contact it, run flotilla upstream online %s", spec.Host, QuoteHost(spec))
 		}
 		return s.applyEdit(p, old, edit)
 	})
+}
+
+// PutCentre stores the upstream through which a site reaches its centre. spec has all its settings.
+func (s *Store) PutCentre(ctx context.Context, spec admin.Upstream) error {
+	_, err := settings.Add(ctx, s.cfg.Settings, "", s, func(*settings.Plan) (admin.Upstream, error) { return spec, nil })
+	return err
 }
 
 // Edit changes the fields of an upstream that edit names. It decrypts no secret in order to keep it, so it

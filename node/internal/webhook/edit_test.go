@@ -171,7 +171,9 @@ func TestRepairByReplacementSendsNoOldChange(t *testing.T) {
 		r := m.newReceiver()
 		m.newNode("a").add(admin.Webhook{Name: "a", URL: r.URL, Secret: "key", Tags: []string{"v*"}})
 		m.push("app", "one", "v1", "pr-1")
-		m.newNode("a", withKeys(2)).add(admin.Webhook{Name: "a", URL: r.URL, Secret: "key"})
+		repair := admin.WebhookEdit{URL: &r.URL, Secret: new("key"), Tags: []string{}}
+		_, err := m.newNode("a", withKeys(2)).Add(t.Context(), "ann", admin.Webhook{Name: "a", URL: r.URL}, repair)
+		m.must(err)
 		m.start("a", withKeys(2))
 		m.push("app", "one", "new")
 		r.expect("tagged app:new")
@@ -290,6 +292,7 @@ func TestContentType(t *testing.T) {
 		})
 		for _, format := range []string{admin.FormatCloudEvents, admin.FormatDistribution} {
 			a.add(admin.Webhook{Name: "a", URL: r.URL, Format: format})
+			a.edit(admin.WebhookEdit{ContentType: new("")})
 			if got, err := a.Test(t.Context(), "ann", "a"); err != nil || !strings.Contains(got.Error, "--content-type application/json") {
 				t.Errorf("%s: %+v, %v", format, got, err)
 			}
