@@ -15,7 +15,16 @@ import (
 const maxGarbageEntries = 10_000
 
 func (s *server) drainMember(w http.ResponseWriter, r *http.Request) error {
-	return writeAccepted(w, s.Admin.Drain(r.Context(), mux.Vars(r)["member"], true))
+	member := mux.Vars(r)["member"]
+	if err := s.Admin.Drain(r.Context(), member, true); err != nil || !oci.IsDryRun(r.Context()) {
+		return writeAccepted(w, err)
+	}
+
+	votes, err := s.Admin.ForecastVotesWithout(member)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusAccepted, admin.Drain{VotesAfter: votes})
 }
 
 func (s *server) cancelDrain(w http.ResponseWriter, r *http.Request) error {

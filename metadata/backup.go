@@ -80,6 +80,17 @@ func (b *Backup) VisitUnlinked(visit func(Want) error) error {
 // of which 4 KiB suffice. The result is unverified until Restore has accepted the stream.
 func ReadBackupCluster(head []byte) (Cluster, error) { return state.ReadBackupCluster(head) }
 
+// ReadBackupBlobs returns the blobs that the images of a backup need, except those that its mesh had lost.
+func ReadBackupBlobs(stream io.Reader) (needed []digest.Digest, _ error) {
+	blobs, err := state.ReadBackupBlobs(stream)
+	for _, blob := range blobs {
+		if !blob.Lost {
+			needed = append(needed, blob.Digest)
+		}
+	}
+	return needed, err
+}
+
 // Backup returns a backup that contains everything committed before the call. The mesh keeps serving
 // while it is read.
 func (c *Catalog) Backup(ctx context.Context) (*Backup, error) {

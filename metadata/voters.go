@@ -221,6 +221,18 @@ func (c *Catalog) isCaughtUpLeader() bool {
 	return err == nil && c.state.Applied() >= index
 }
 
+// PlanVotersWithout returns the voters that the leader would choose, best first, if the members with these IDs had left.
+func (c *Catalog) PlanVotersWithout(ids []string) []string {
+	staying := slices.DeleteFunc(slices.Clone(c.state.Members()), func(m Member) bool { return slices.Contains(ids, m.ID) })
+	isAlive := map[string]bool{}
+	for _, id := range c.cfg.Alive() {
+		isAlive[id] = true
+	}
+
+	voters, _ := c.votersAndNonVoters()
+	return pickVoters(c.state.Cluster(), staying, isAlive, without(voters, ids))
+}
+
 // reconcileVoters promotes or demotes one member, or transfers leadership if another voter should
 // lead.
 func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, members []Member, voters, nonVoters []string, stableAlive map[string]bool) (changed bool, err error) {

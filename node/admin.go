@@ -13,6 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -50,6 +52,30 @@ func (n *Node) Drain(ctx context.Context, name string, on bool) error {
 		return oci.ErrDenied.Because("without %s, only one zone would store blobs: add a node to zone %s first, or run flotilla settings set survive node, unless that zone has taken over", m.Name, m.Zone)
 	}
 	return n.catalog.Drain(ctx, m.ID, on)
+}
+
+// ForecastVotesWithout implements api.Members. It takes all links for working.
+func (n *Node) ForecastVotesWithout(name string) (admin.VotesStatus, error) {
+	drained, err := n.findMember(name)
+	if err != nil {
+		return admin.VotesStatus{}, err
+	}
+	leaving := []string{drained.ID}
+	for _, m := range n.catalog.Members() {
+		if m.Draining {
+			leaving = append(leaving, m.ID)
+		}
+	}
+
+	raft := metadata.Status{Voters: n.catalog.PlanVotersWithout(leaving)}
+	if len(raft.Voters) > 0 {
+		raft.Leader = raft.Voters[0]
+	}
+	members := n.buildMemberStatuses(raft, meshSnapshot{})
+	members = slices.DeleteFunc(members, func(m admin.MemberStatus) bool { return slices.Contains(leaving, m.ID) })
+
+	losses := tolerance.Assess(members, n.members.Ring().Without(leaving...), func(_, _ string) bool { return false })
+	return health.RefineFaultTolerance(health.SummarizeVoters(members), members, losses), nil
 }
 
 // Remove implements api.Members.

@@ -83,6 +83,8 @@ func listDryRunCases(c *cluster) []dryRunCase {
 	return []dryRunCase{
 		{operation: "restoreBackup", path: "restore", body: string(backup), isWithoutEffect: true},
 		{operation: "removeMember", path: "members/n0", isWithoutEffect: true},
+		{operation: "drainMember", path: "members/n0/drain", isWithoutEffect: true},
+		{operation: "cancelDrain", path: "members/n0/drain", isWithoutEffect: true},
 		{operation: "previewSiteLosses", path: "site-losses", body: "{}", isWithoutEffect: true},
 		{operation: "setSurvivalGoal", path: "settings/survive?value=zone", isWithoutEffect: true},
 		{operation: "setCopies", path: "settings/copies?value=1"},

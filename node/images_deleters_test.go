@@ -156,6 +156,10 @@ func listAutomaticDeleters() []automaticDeleter {
 			l.applyRetention(`{repositories: ["**"], untagged: 3s, mirrored: true}`)
 		}},
 		{
+			name: "rm --untagged", target: targetImage, run: (*deletionLab).removeUntagged,
+			ignores: justify("pulled", "a person has asked, and the preview names the pull"),
+		},
+		{
 			name: "sync with prune", target: targetTag, run: (*deletionLab).pruneBySync,
 			ignores: justify(
 				imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "synced", "no sync can copy it again",
@@ -222,6 +226,21 @@ func listAutomaticDeleters() []automaticDeleter {
 			),
 		},
 	}
+}
+
+func (l *deletionLab) removeUntagged() {
+	var request admin.DeletionRequest
+	for _, s := range l.specimens {
+		repo, _ := l.node.mirror.Resolve("", s.repo)
+		request.Targets = append(request.Targets, admin.DeletionTarget{Repository: repo, Untagged: true, OlderThan: "0"})
+	}
+
+	deleter := l.node.newDeleter()
+	preview, err := deleter.DeleteAsAdmin(l.t.Context(), request)
+	l.must(err)
+	request.Plan = preview.Plan
+	_, err = deleter.DeleteAsAdmin(l.t.Context(), request)
+	l.must(err)
 }
 
 // TestDeletersAgainstReasons runs everything that deletes without being asked to, on one specimen for each reason to stay.

@@ -108,7 +108,7 @@ func TestBackupAgreesWithStatusOnLostBlobs(t *testing.T) {
 		if err := from.nodes[0].archiver.Backup(t.Context(), &archive, false); err != nil {
 			t.Fatal(err)
 		}
-		to.operate(0, http.StatusOK, http.MethodPost, "restore", archive.Bytes()...)
+		to.operate(0, http.StatusOK, http.MethodPost, "restore?best-effort", archive.Bytes()...)
 		to.await("status to report the loss", func() error {
 			if c := to.nodes[0].Status(t.Context()).Copies; c.Lost != 2 {
 				return fmt.Errorf("%+v", c)

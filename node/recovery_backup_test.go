@@ -122,9 +122,10 @@ func TestMetadataAlone(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		from := newCluster(t, 1)
 		images := from.pushMany(3, 1000, 0)
-		archive := from.backup(0, "")
+		archive := from.backup(0, "?blobs=false")
 		to := newCluster(t, 1)
-		to.operate(0, http.StatusOK, http.MethodPost, "restore", archive...)
+		to.operate(0, http.StatusBadRequest, http.MethodPost, "restore", archive...)
+		to.operate(0, http.StatusOK, http.MethodPost, "restore?best-effort", archive...)
 		to.add()
 		for repo, img := range images {
 			for i := range to.nodes {

@@ -125,6 +125,11 @@ func TestExportNamesWhatItOmits(t *testing.T) {
 			{admin.BundleRequest{Repos: []string{repo}}, `app:v1 is exported without "linux/arm64"`},
 			{admin.BundleRequest{Repos: []string{"pos/**", repo}, Tags: []string{"stable", "v1"}, Platforms: []string{"linux/amd64"}}, ""},
 		} {
+			if tc.want != "" {
+				_, err := operator.ExportBundle(ctx, tc.request)
+				checkErrorText(t, "an incomplete export", err, tc.want)
+				tc.request.AllowIncomplete = true
+			}
 			got := c.exportOmissions(tc.request)
 			if len(got) != min(len(tc.want), 1) || !strings.Contains(strings.Join(got, ""), tc.want) {
 				t.Errorf("%+v: %q, want %q", tc.request, got, tc.want)

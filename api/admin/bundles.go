@@ -23,6 +23,8 @@ type BundleRequest struct {
 	Deltas bool `json:"deltas,omitempty"`
 	// DeltaFormats is that of the site's Inventory. Without it, the deltas have the format that all versions read.
 	DeltaFormats []string `json:"deltaFormats,omitempty"`
+	// AllowIncomplete exports the rest if a pattern or pin selects no tag, or a named image or platform is absent.
+	AllowIncomplete bool `json:"allowIncomplete,omitempty"`
 	// OmitBlobs ends the archive after the manifests, which is enough for a preview.
 	OmitBlobs bool `json:"omitBlobs,omitempty"`
 	// ClientSigns says that the client replaces the signature, so the mesh's key is not used.

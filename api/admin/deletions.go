@@ -24,7 +24,7 @@ type DeletionTarget struct {
 	Repository string `json:"repository"`
 	Tag        string `json:"tag,omitempty"`      // a tag or a pattern; the images stay
 	Digest     string `json:"digest,omitempty"`   // an image, by its digest or the start of it
-	Untagged   bool   `json:"untagged,omitempty"` // the images without a tag
+	Untagged   bool   `json:"untagged,omitempty"` // the images without a tag, but see DeletionResult.Spared
 	All        bool   `json:"all,omitempty"`      // the whole repository
 	// OlderThan, such as "7d", limits Untagged to the images that have had no tag for that long. If it
 	// is omitted, only those stay that were pushed by digest within the last hour.
@@ -71,8 +71,18 @@ type DeletionResult struct {
 	StaysListed bool `json:"staysListed,omitempty"`
 	// KeptRecent counts the untagged images that stay because of their age.
 	KeptRecent int `json:"keptRecent,omitempty"`
+	// SparedCount counts the untagged images that stay, because they are pinned, running, served or earlier
+	// releases. Spared names the first of them.
+	SparedCount int           `json:"sparedCount,omitempty"`
+	Spared      []SparedImage `json:"spared,omitempty"`
 	// Final reports that the tags cannot be put back, because the repository is mirrored.
 	Final bool `json:"final,omitempty"`
+}
+
+// SparedImage is an untagged image that a deletion leaves.
+type SparedImage struct {
+	Digest digest.Digest `json:"digest"`
+	Reason string        `json:"reason"` // for people
 }
 
 // UndeleteQuery selects deleted images and tags of one repository. Its fields are the parameters repo, ref and

@@ -23,3 +23,9 @@ type Survival struct {
 
 // SurvivesZone reports whether pushes go on after the loss of the zone.
 func (v VotesStatus) SurvivesZone(zone string) bool { return slices.Contains(v.Survives.Zones, zone) }
+
+// Drain is the response of PUT /flotilla/v1/members/NODE/drain.
+type Drain struct {
+	// VotesAfter, in a dry run, is Status.Votes as it will be once all draining members have left.
+	VotesAfter VotesStatus `json:"votesAfter,omitzero"`
+}

@@ -18,6 +18,11 @@ type Members struct{}
 // Drain implements api.Members.
 func (Members) Drain(context.Context, string, bool) error { return oci.ErrUnsupported }
 
+// ForecastVotesWithout implements api.Members.
+func (Members) ForecastVotesWithout(string) (admin.VotesStatus, error) {
+	return admin.VotesStatus{}, oci.ErrUnsupported
+}
+
 // Remove implements api.Members.
 func (Members) Remove(context.Context, string) error { return oci.ErrUnsupported }
 

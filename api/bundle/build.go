@@ -17,9 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// maxOmissions keeps the header small if many indexes are sparse.
-const maxOmissions = 100
-
 // Source is the registry that a bundle is made from.
 type Source interface {
 	ManifestSource
@@ -72,9 +69,7 @@ func Build(ctx context.Context, source Source, draft Draft) (*Bundle, error) {
 			return nil, err
 		}
 	}
-	if more := len(b.Omissions) - maxOmissions; more > 0 {
-		b.Omissions = append(b.Omissions[:maxOmissions], fmt.Sprintf("and %d more", more))
-	}
+	b.Omissions = limitOmissions(b.Omissions)
 	var err error
 	if b.indexBytes, err = json.Marshal(b.newIndex(draft.Host, builder.blocked)); err != nil {
 		return nil, err
@@ -103,9 +98,8 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 	}
 	if block, isBlocked := content.dropIfBlocked(b.draft.List); isBlocked {
 		b.blocked[image.Name()] = true
-		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its layers are not included", image.Name(), block.Reason))
-	}
-	if len(content.Missing) > 0 {
+		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its%s", image.Name(), block.Reason, blockedSuffix))
+	} else if len(content.Missing) > 0 {
 		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is exported without %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.Missing, ", ")))
 	}
 	for _, blob := range content.Blobs {

@@ -22,6 +22,7 @@
 //	signature.go  keys and the signature file
 //	content.go    which manifests and blobs an entry of the list needs
 //	build.go      making a bundle from a list
+//	omissions.go  what a bundle lacks, and whether that stops its export
 //	delta.go      deltas in place of blobs
 //	read.go       reading and verifying a bundle
 //	write.go      writing a bundle to a tar archive

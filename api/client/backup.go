@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -23,7 +24,7 @@ const (
 // closes it. The metadata is the last entry, so an archive without it is incomplete. The
 // transfer may take as long as it advances.
 func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
-	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: boolFlagQuery("blobs", withBlobs), isResumable: true})
+	return c.requestBackup(ctx, url.Values{}, withBlobs, nil)
 }
 
 // BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
@@ -41,9 +42,7 @@ func (c *Client) BackupUnconfirmed(ctx context.Context, withBlobs bool, known io
 }
 
 func (c *Client) requestBackup(ctx context.Context, query url.Values, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
-	if withBlobs {
-		query.Set("blobs", "")
-	}
+	query.Set("blobs", strconv.FormatBool(withBlobs))
 	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known, isResumable: true})
 }
 

@@ -52,10 +52,15 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 
 func memberPath(name string) string { return apiPrefix + "/members/" + url.PathEscape(name) }
 
-// Drain starts to take a member out of service, by name or ID. The member hands over its
-// blobs and then leaves the mesh; Status shows the progress.
+// Drain starts to remove a member, by name or ID. The member hands over its
+// blobs and then leaves the mesh permanently; Status shows the progress.
 func (c *Client) Drain(ctx context.Context, member string) error {
 	return c.callNoResult(ctx, request{method: http.MethodPut, path: memberPath(member) + "/drain"})
+}
+
+// PreviewDrain returns what the mesh would tolerate after Drain, or its refusal. It changes nothing.
+func (c *Client) PreviewDrain(ctx context.Context, member string) (admin.Drain, error) {
+	return callJSON[admin.Drain](ctx, c.DryRun(), request{method: http.MethodPut, path: memberPath(member) + "/drain"})
 }
 
 // CancelDrain returns a draining member to service.

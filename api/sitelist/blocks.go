@@ -138,3 +138,8 @@ func CheckBlocks(blocks []Block) error {
 }
 
 func isMalformedMark(mark string) bool { return !isHex(mark, markBytes) }
+
+// BlocksImage reports whether one of the blocks covers the manifest.
+func (d Directives) BlocksImage(manifest digest.Digest) bool {
+	return slices.ContainsFunc(d.Blocks, func(b Block) bool { return slices.Contains(b.Digests(), manifest) })
+}

@@ -108,7 +108,7 @@ func (w *world) snapshot(ctx context.Context, n *rig.Node, number int) (*snapsho
 		return nil, err
 	}
 	file := filepath.Join(w.dir, fmt.Sprintf("backup%d.tar", number))
-	if err := w.admin(ctx, n, "backup", file); err != nil {
+	if err := w.admin(ctx, n, "backup", "--with-blobs=false", file); err != nil {
 		return nil, err
 	}
 	stream, err := names(file)

@@ -67,7 +67,12 @@ func (r *Ring) CanConfirmPush(via Node, isUp func(Node) bool) bool {
 // KeepsTwoZonesWithout reports whether the WriteQuorum would span as many zones as now if the node
 // with this id owned nothing.
 func (r *Ring) KeepsTwoZonesWithout(id string) bool {
+	return r.Without(id).WriteQuorum().Zones == r.WriteQuorum().Zones
+}
+
+// Without returns the ring that remains once the nodes with these IDs have left.
+func (r *Ring) Without(ids ...string) *Ring {
 	rest := *r
-	rest.nodes = slices.DeleteFunc(slices.Clone(r.nodes), func(n seededNode) bool { return n.ID == id })
-	return rest.WriteQuorum().Zones == r.WriteQuorum().Zones
+	rest.nodes = slices.DeleteFunc(slices.Clone(r.nodes), func(n seededNode) bool { return slices.Contains(ids, n.ID) })
+	return &rest
 }

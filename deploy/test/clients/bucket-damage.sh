@@ -83,7 +83,7 @@ case_rot_small() { check_rot_is_remembered 600K fail_to_pull; }
 
 case_rot_verify() { check_rot_is_remembered 4M expect 1 . run bucket save --verify --s3-timeout 5s; }
 
-case_rot_backup() { check_rot_is_remembered 4M expect any . run backup --with-blobs "$work/backup.tar"; }
+case_rot_backup() { check_rot_is_remembered 4M expect any . run backup "$work/backup.tar"; }
 
 case_rot_repair() { check_rot_is_remembered 4M apply_bucket 'zones: []' --yes; }
 
@@ -92,7 +92,7 @@ case_rot_restore() {
   start_nodes 1 2 3
   make_layer app:v1 4M
   fill_bucket app:v1
-  run backup --with-blobs "$work/backup.tar"
+  run backup "$work/backup.tar"
   start_saver watcher --watch
   evict app:v1
   damage_files app:v1

@@ -95,7 +95,7 @@ case_outage() {
   retry 60 expect 1 'bucket fails' run status
   retry 60 expect any '^app +v1 .*wait for the bucket' run broken
   reject_output 'or delete|^cached'
-  expect 1 'is incomplete' run backup --with-blobs "$work/backup.tar"
+  expect 1 'is incomplete' run backup "$work/backup.tar"
   for i in "${nodes[@]}"; do equal "$(sum_metric "$i" flotilla_blobs_lost)" 0; done
   set_fault none
   await_health

@@ -64,7 +64,7 @@ case_drain() {
   nodes=(1 2)
   evict app:v1 app:v2
   ask_s3 "$(object_of app:v1)" -X DELETE
-  run drain node3
+  run drain node3 --yes
   kill_nodes 3
   has_copies 2 app:v1
   has_copies 0 app:v2

@@ -27,7 +27,7 @@ case_last_copy() {
   restart_nodes
   pull "$mirrored"
   evict app:v1
-  run backup --with-blobs "$work/backup.tar"
+  run backup "$work/backup.tar"
   evict app:v1
   set_fault down
   apply_bucket 'zones: []' --yes

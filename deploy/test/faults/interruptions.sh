@@ -83,7 +83,7 @@ readers=(import_folder import_pipe import_unsigned restore_pipe restore_director
 export_sync() { stall_call fsync "$work/export_sync/$first_blob" "$flotilla" bundle export "$work/export_sync" --repo app; }
 export_close() { stall_call close "$work/export_close/$first_blob" "$flotilla" bundle export "$work/export_close" --repo app; }
 export_pipe() { "$flotilla" bundle export - --repo app | stall_pipe >"$work/export_pipe"; }
-backup_pipe() { "$flotilla" backup - --with-blobs | stall_pipe >"$work/backup_pipe"; }
+backup_pipe() { "$flotilla" backup - | stall_pipe >"$work/backup_pipe"; }
 backup_directory() { stall_call /^rename "$work/backup_directory/$(list_backup_layers | head -n 1)" "$flotilla" backup --incremental "$work/backup_directory"; }
 
 import_folder() { stall_call close "$work/bundle/$first_blob" "$flotilla" bundle import "$work/bundle"; }
@@ -128,7 +128,7 @@ prepare_archives() {
   done
   manage bundle export "$work/bundle" --repo app
   manage bundle export "$work/bundle.tar" --repo app
-  manage backup "$work/backup.tar" --with-blobs
+  manage backup "$work/backup.tar"
   manage backup --incremental "$work/backup"
 }
 

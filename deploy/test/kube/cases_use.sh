@@ -111,7 +111,7 @@ case_backup_restore() {
   push_artifact "$(server)"
   mesh=$(query_status .cluster.id)
   upgrade_release --set 'backup.enabled=true,backup.schedule=* * * * *'
-  kubectl exec flotilla-0 -- /flotilla backup --with-blobs - >"$work/backup.tar"
+  kubectl exec flotilla-0 -- /flotilla backup - >"$work/backup.tar"
   { manage restore "$work/backup.tar" 2>&1 || true; } | grep -F 'All of it would be restored' # without --yes, it only verifies
   eventually "$timeout" has_succeeded backup
 

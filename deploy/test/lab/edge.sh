@@ -330,7 +330,7 @@ case_wrong_clock() {
 case_restored() {
   local shop host old
   old=$(tag_at 1 pos/till)
-  centre backup --with-blobs "$work/backup.tar" >/dev/null
+  centre backup "$work/backup.tar" >/dev/null
   release pos/till 1 "$small_image"
   expect "all shops get the last release" centre where pos/till:stable --site 'shop-*' --wait 90s
   for host in h0 h1 h2; do end "$host" KILL || true; done

@@ -111,7 +111,7 @@ add_member() {
 
 # drain_member HOST: returns once its node has ended.
 drain_member() {
-  manage_at h0 drain "$1" >&2
+  manage_at h0 drain --yes "$1" >&2
   timeout 300 tail --pid="${pid[$1]}" -f /dev/null || die "$1 does not leave"
   end "$1" || true
 }

@@ -151,6 +151,7 @@ func (w *world) checkWhereSite(ctx context.Context, _ step) error {
 
 // carryBundle exports a bundle, imports it at the ship, and pulls all that it was to bring. Without a repository, the
 // bundle is for the ship's pins. how=incremental omits the blobs that the ship had after the last import.
+// Drawn pins may select nothing, so only how=strict leaves it to the centre to refuse an incomplete bundle.
 func (w *world) carryBundle(ctx context.Context, s step) error {
 	request := admin.BundleRequest{Repos: strings.Fields(s.repo), Tags: strings.Fields(s.tag), Platforms: strings.Fields(s.apiPlatform())}
 	pins := []admin.SitePin{s.sitePin()}
@@ -161,6 +162,7 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 		}
 		request.Site, pins = site.Name, site.Pins
 	}
+	request.AllowIncomplete = s.how != "strict"
 	request.Deltas = s.how == "deltas"
 	if request.Deltas || s.how == "incremental" {
 		request.Have = w.shipHolds.Blobs

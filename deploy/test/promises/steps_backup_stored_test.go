@@ -38,7 +38,7 @@ func (w *world) checkBackupCounts(ctx context.Context, s step) error {
 	}
 	defer file.Close()
 	var messages strings.Builder
-	cmd := w.prepareCommand(ctx, m, []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}, "backup --with-blobs -")
+	cmd := w.prepareCommand(ctx, m, []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}, "backup -")
 	cmd.Stdout = file
 	cmd.Stderr = &messages
 	if err := cmd.Run(); err != nil && !strings.Contains(messages.String(), "no space left") {

@@ -97,7 +97,7 @@ func (w *world) carryBlocks(ctx context.Context, s step) error {
 	if err := w.addPin(ctx, step{repo: w.blocked[0].repo, tag: "stable", at: "ship"}); err != nil {
 		return err
 	}
-	archive, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: "ship"}))
+	archive, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: "ship", AllowIncomplete: true}))
 	if err != nil {
 		return err
 	}

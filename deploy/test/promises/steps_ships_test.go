@@ -90,7 +90,7 @@ func (w *world) reportLateInventory(ctx context.Context, s step) error {
 	if err = cmp.Or(err, deliver(buildImage(s.image)), w.pushRelease(ctx, s, good)); err != nil {
 		return err
 	}
-	if _, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: s.at})); err != nil {
+	if _, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: s.at, AllowIncomplete: true})); err != nil {
 		return err
 	}
 	if err := w.checkInventory(ctx, late); !errors.Is(err, errNoClaim) {

@@ -82,7 +82,7 @@ func (w *world) replaceBundleKey(ctx context.Context, s step) error {
 	if err := w.addPin(ctx, s); err != nil {
 		return err
 	}
-	old, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: "shop"}))
+	old, err := readArchive(w.operator().ExportBundle(ctx, admin.BundleRequest{Site: "shop", AllowIncomplete: true}))
 	if err != nil {
 		return err
 	}

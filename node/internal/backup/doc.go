@@ -16,6 +16,7 @@
 //	backup_blobs.go      which blobs an archive gets, and those that cannot be read
 //	backup_mirrored.go   the last copies of mirrored images, which no repository links
 //	restore.go           reading an archive
+//	restore_blobs.go     refuses an archive without blobs if the mesh lacks them too
 //	restore_settings.go  the settings that a restored mesh adopts, and those in which it differs
 //	last.go              the time of the last backup, for the metrics
 package backup

@@ -51,6 +51,9 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		return err
 	}
 	draft.Omissions = append(draft.Omissions, describeAbsentImages(names, list)...)
+	if err := checkComplete(req, draft.Omissions); err != nil { // before the deltas, which may take minutes
+		return err
+	}
 	for _, d := range req.Have {
 		draft.Have[d] = true
 	}
@@ -63,6 +66,9 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	}
 	b, err := format.Build(ctx, source, draft)
 	if err != nil {
+		return err
+	}
+	if err := checkComplete(req, b.Omissions); err != nil {
 		return err
 	}
 	b.Sign(key)
@@ -81,6 +87,13 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		}
 	}
 	return archive.Finish()
+}
+
+func checkComplete(req admin.BundleRequest, omissions []string) error {
+	if req.AllowIncomplete {
+		return nil
+	}
+	return format.CheckComplete(omissions)
 }
 
 // keyForExport returns the mesh's signing key, or a throwaway key if the client will not keep the signature.

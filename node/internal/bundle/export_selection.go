@@ -85,7 +85,7 @@ func (s *Service) fetchNamedImages(ctx context.Context, list admin.NameList) ([]
 	return images, cmp.Or(lookups.Wait(), err)
 }
 
-// describeAbsentImages returns a line for each of the images that list lacks.
+// describeAbsentImages returns a line for each of the images that list lacks, and does not block.
 func describeAbsentImages(images []namedImage, list sitelist.List) (lines []string) {
 	for _, image := range images {
 		name := sitelist.Name{Repo: image.Repo, Tag: image.Tag}
@@ -93,7 +93,7 @@ func describeAbsentImages(images []namedImage, list sitelist.List) (lines []stri
 			name.Tag = sitelist.DigestTag(image.Digest)
 		}
 		switch _, isListed := list.Find(name); {
-		case isListed:
+		case isListed, list.Directed().BlocksImage(image.Digest):
 		case image.upstreamErr != nil:
 			lines = append(lines, fmt.Sprintf("%s did not come from its upstream: %.200v", image.ImageName, image.upstreamErr))
 		default:

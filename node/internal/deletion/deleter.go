@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -40,7 +41,8 @@ type Catalog interface {
 
 // Deleter implements api.Deleter.
 type Deleter struct {
-	// LoadReasons, if set, returns what the mesh's housekeeping respects. A preview names it.
+	// LoadReasons, if set, returns what the mesh's housekeeping respects. A preview names it, and a deletion of
+	// untagged images spares it.
 	LoadReasons func(context.Context) (Protection, Criteria, error)
 
 	catalog        Catalog
@@ -97,6 +99,8 @@ type step struct {
 	manifest digest.Digest
 	group    int // the deleted image of repo that this step belongs to, or 0; see groupByImage
 	target   int // for a manifest, the index of the target that it counts for
+
+	isOfUntagged bool // a manifest that a target for untagged images deletes
 }
 
 // Delete previews a deletion, or carries out the one that request.Plan identifies. The caller has
@@ -186,9 +190,15 @@ func (d *Deleter) makePlan(ctx context.Context, targets []admin.DeletionTarget) 
 	if err != nil {
 		return nil, nil, err
 	}
+	var housekeeping Protection
+	if slices.ContainsFunc(targets, func(t admin.DeletionTarget) bool { return t.Untagged }) {
+		if housekeeping, err = d.loadHousekeeping(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
 	results = make([]admin.DeletionResult, len(targets))
 	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		steps, err = planTargets(ctx, view, protection, now, targets, results)
+		steps, err = planTargets(ctx, view, protection, housekeeping, now, targets, results)
 		return err
 	})
 	truncateLists(results)
@@ -250,6 +260,9 @@ func (d *Deleter) commitBatch(ctx context.Context, batch []step) (everywhere boo
 		return false, err
 	}
 	if err := d.checkSteps(protection, batch); err != nil {
+		return false, err
+	}
+	if err := d.checkNothingToSpare(ctx, batch); err != nil {
 		return false, err
 	}
 	var deletions []metadata.Deletion

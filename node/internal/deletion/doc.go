@@ -4,6 +4,7 @@
 //
 //	deleter.go     Deleter: the preview, and the transactions; begin here
 //	targets.go     what each target of a request selects
+//	spared.go      the untagged images that only a deletion by digest takes
 //	protection.go  Protection: what the settings protect
 //	keeper.go      Keeper: the one answer to why a tag or an image must stay
 //	keeper_previous.go  the images that a recall of pinned tags needs

@@ -20,6 +20,8 @@ type graph struct {
 	repo       string
 	protection Protection
 	keeper     *Keeper // nil if a person deletes, whom pins and running images do not stop
+	// sparesPart, if set, reports whether a platform or attachment stays although nothing else needs it.
+	sparesPart func(d digest.Digest, target int) (bool, error)
 
 	manifests    map[digest.Digest]*manifest
 	discovered   []digest.Digest          // the keys of manifests, in a repeatable order
@@ -35,9 +37,10 @@ type graph struct {
 
 type manifest struct {
 	metadata.Relations
-	target int  // index of the target that it counts for
-	isRoot bool // a target selects it, so it goes whatever tags it has
-	isKept bool
+	target   int  // index of the target that it counts for
+	isRoot   bool // a target selects it, so it goes whatever tags it has
+	isKept   bool
+	isSpared bool // it is kept because of graph.sparesPart
 }
 
 func newGraph(view *metadata.TagView, repo string, protection Protection) *graph {
@@ -93,7 +96,13 @@ func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 		if m == nil || m.isRoot || m.isKept {
 			continue
 		}
-		if g.isNeeded(m) || g.mayAwaitIndex(d) || g.isProtected(d) {
+		mustStay := g.isNeeded(m) || g.mayAwaitIndex(d) || g.isProtected(d)
+		if !mustStay && g.sparesPart != nil {
+			if m.isSpared, err = g.sparesPart(d, m.target); err != nil {
+				return err
+			}
+		}
+		if mustStay || m.isSpared {
 			m.isKept, queue = true, append(queue, m.dependents()...)
 		}
 	}

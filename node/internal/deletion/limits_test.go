@@ -102,6 +102,9 @@ func TestPreviewNamesWhatIsInUse(t *testing.T) {
 			deleter := New(f, protectNothing)
 			deleter.LoadReasons = func(context.Context) (Protection, Criteria, error) { return protection, criteria, loadErr }
 			targets := []admin.DeletionTarget{{Repository: "app", Untagged: true, OlderThan: "1d"}, {Repository: "app", Digest: image(name).Digest}}
+			if loadErr != nil {
+				targets = targets[1:] // only a deletion by name does without the reasons
+			}
 			deletion, err := deleter.Delete(f.Context(), admin.DeletionRequest{Targets: targets})
 			f.must(err)
 			return deletion

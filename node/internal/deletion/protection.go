@@ -58,7 +58,7 @@ type Protection struct {
 	// ListedAdvice tells a refused client how to get rid of a listed image.
 	ListedAdvice string
 
-	// Pins, IsRunning and IsAtSite count only for a Keeper: they stop the mesh's own housekeeping, and not a person.
+	// Pins, IsRunning and IsAtSite count only for a Keeper: they stop housekeeping, and no deletion by name.
 	Pins []Pin
 	// SitePins tell which tags a recall returns together, and so which earlier images it needs.
 	SitePins           []recall.SitePin

@@ -42,8 +42,12 @@ func checkTarget(t admin.DeletionTarget) error {
 	return oci.CheckName(t.Repository)
 }
 
-// planTargets returns the steps for all targets, by repository, and fills in their results.
-func planTargets(ctx context.Context, view *metadata.TagView, protection Protection, now time.Time, targets []admin.DeletionTarget, results []admin.DeletionResult) (steps []step, err error) {
+// planTargets returns the steps for all targets, by repository, and fills in their results. protection refuses
+// a deletion, and housekeeping tells which untagged images are spared.
+func planTargets(
+	ctx context.Context, view *metadata.TagView, protection, housekeeping Protection, now time.Time,
+	targets []admin.DeletionTarget, results []admin.DeletionResult,
+) (steps []step, err error) {
 	plans := map[string]*repoPlan{}
 	for i, target := range targets {
 		p := plans[target.Repository]
@@ -53,7 +57,14 @@ func planTargets(ctx context.Context, view *metadata.TagView, protection Protect
 			} else if !exists {
 				return nil, oci.ErrNameUnknown.Because("there is no repository %s", target.Repository)
 			}
-			p = &repoPlan{graph: newGraph(view, target.Repository, protection), results: results, isSelected: map[string]bool{}, isTaken: map[string]bool{}}
+			p = &repoPlan{
+				graph: newGraph(view, target.Repository, protection), targets: targets, results: results,
+				isSelected: map[string]bool{}, isTaken: map[string]bool{}, spared: map[digest.Digest]sparedImage{},
+			}
+			if p.housekeeper, err = housekeeping.NewKeeper(view, target.Repository); err != nil {
+				return nil, err
+			}
+			p.sparesPart = p.spareIfNeeded
 			plans[target.Repository] = p
 		}
 		results[i].Repository = target.Repository
@@ -73,7 +84,11 @@ func planTargets(ctx context.Context, view *metadata.TagView, protection Protect
 // repoPlan collects the targets in one repository.
 type repoPlan struct {
 	*graph
-	results []admin.DeletionResult // of the whole request
+	targets []admin.DeletionTarget // of the whole request
+	results []admin.DeletionResult // one for each target
+
+	housekeeper *Keeper // tells which untagged images are spared
+	spared      map[digest.Digest]sparedImage
 
 	selectedTags []selectedTag
 	isSelected   map[string]bool       // the names of selectedTags
@@ -100,10 +115,20 @@ func (p *repoPlan) addTarget(ctx context.Context, i int, target admin.DeletionTa
 	default:
 		images, err = p.view.Manifests(p.repo)
 	}
-	for _, d := range images {
-		p.addManifest(d, i).isRoot = true
+	if err != nil {
+		return err
 	}
-	return err
+
+	for _, d := range images {
+		isSpared, err := p.spareIfNeeded(d, i)
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		if !isSpared {
+			p.addManifest(d, i).isRoot = true
+		}
+	}
+	return nil
 }
 
 // selectTags selects a tag, or the tags of a pattern. A pattern selects attachment tags only if it
@@ -187,6 +212,7 @@ func (p *repoPlan) buildStepsAndResults(ctx context.Context) error {
 			p.planKeptManifest(m)
 		}
 	}
+	p.reportSpared()
 	if err := p.protection.checkSteps(p.view, p.steps); err != nil {
 		return err
 	}
@@ -209,7 +235,9 @@ func (p *repoPlan) addManifestSteps(d digest.Digest, size int64) {
 	for _, tag := range m.Tags {
 		p.addTagStep(tag, m.target)
 	}
-	p.steps = append(p.steps, step{repo: p.repo, manifest: d, group: p.groups[d], target: m.target})
+	p.steps = append(p.steps, step{
+		repo: p.repo, manifest: d, group: p.groups[d], target: m.target, isOfUntagged: p.targets[m.target].Untagged,
+	})
 	result := &p.results[m.target]
 	result.Bytes += size
 	kind := m.classify()
@@ -241,7 +269,7 @@ func (p *repoPlan) planKeptManifest(m *manifest) {
 	switch {
 	case isTied && p.isNeeded(m):
 		p.results[m.target].KeptManifests++
-	case isTied:
+	case isTied && !m.isSpared:
 		p.results[m.target].KeptRecent++
 	}
 }

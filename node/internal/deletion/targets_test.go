@@ -141,7 +141,7 @@ func TestPlanEndsWithItsCaller(t *testing.T) {
 
 		f.must(f.ViewTags(func(view *metadata.TagView) error {
 			targets := []admin.DeletionTarget{{Repository: "app", Tag: "v1"}}
-			_, planErr := planTargets(ended, view, Protection{}, time.Time{}, targets, make([]admin.DeletionResult, 1))
+			_, planErr := planTargets(ended, view, Protection{}, Protection{}, time.Time{}, targets, make([]admin.DeletionResult, 1))
 			_, listErr := ListUnneeded(ended, view, "app", Protection{}, digest.FromString("image"), nil)
 			if !errors.Is(planErr, context.Canceled) || !errors.Is(listErr, context.Canceled) {
 				t.Errorf("a plan ends with %v, and a list of unneeded manifests with %v; want %v", planErr, listErr, context.Canceled)

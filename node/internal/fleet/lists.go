@@ -168,7 +168,21 @@ func (c *Centre) DescribeUnmatchedPins(ctx context.Context, name string) ([]stri
 	if s == nil {
 		return nil, cmp.Or(err, errNoSuchSite(name))
 	}
-	return describeUnmatchedPins(e.listUnmatchedPins(), s), nil
+
+	// A blocked image may have been deleted too. The site must still get the bundle that carries the block.
+	isBlocked := func(name string) bool {
+		_, d, _ := strings.Cut(name, "@")
+		return e.directives.BlocksImage(digest.Digest(d))
+	}
+	var unmatched []*offer.Result
+	for _, p := range e.listUnmatchedPins() {
+		rest := *p
+		rest.Absent = slices.DeleteFunc(slices.Clone(p.Absent), isBlocked)
+		if len(rest.Absent) > 0 || len(p.Absent) == 0 {
+			unmatched = append(unmatched, &rest)
+		}
+	}
+	return describeUnmatchedPins(unmatched, s), nil
 }
 
 func (e *evaluation) contentFor(s *site) *content {

@@ -35,17 +35,15 @@ func BackupCommand() *cobra.Command {
 	var o backupOptions
 	c := &cobra.Command{
 		Use:   "backup FILE | - | --incremental DIRECTORY",
-		Short: "Back up the metadata, and optionally the blobs, to a tar archive or a directory",
-		Long: `Back up the metadata to a tar archive: repositories, tags, manifests, accounts, the
-access policy, pins, upstreams and syncs. The backup is a consistent snapshot, and the
-mesh stays in use. With --with-blobs the archive also contains the blobs, except for
-cached layers that an upstream can supply again. The file is created only when the backup
-is complete. With - the archive goes to standard output, and messages to standard error.
+		Short: "Back up the images and settings to a tar archive or a directory",
+		Long: `Back up the images, accounts and settings to a tar archive, except for cached layers that
+an upstream can supply again. The backup is a consistent snapshot, and the mesh stays in
+use. The file is created only when the backup is complete. With - the archive goes to
+standard output, and messages to standard error.
 
 With --incremental each run adds a snapshot of the metadata to a directory, and transfers
-only the blobs that the directory lacks, or none with --with-blobs=false. --keep never deletes
-the last snapshot that can restore every image, and a snapshot without blobs never replaces
-one with blobs.
+only the blobs that the directory lacks. --keep never deletes the last snapshot that can
+restore every image, and a snapshot without blobs never replaces one with blobs.
 --verify fails, and names the snapshots and images, if it cannot repair the directory.
 
 Without a leader, the backup is made from the node's own metadata, with a warning that it
@@ -64,7 +62,6 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 			case o.isIncremental && target == standardStream:
 				return cli.NewUsageError(errors.New("--incremental needs a directory, and cannot write to standard output"))
 			case o.isIncremental:
-				o.withBlobs = o.withBlobs || !c.Flags().Changed("with-blobs")
 				return o.backUpToDirectory(c, target)
 			case archive.IsBucketURL(target):
 				return cli.NewUsageError(errors.New("a backup into a bucket needs --incremental"))
@@ -81,7 +78,7 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 	o.addStoreFlags(c)
 	o.addEncryptionFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
-	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
+	c.Flags().BoolVar(&o.withBlobs, "with-blobs", true, "include the blobs; with =false, the backup has only the metadata")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
 	c.Flags().IntVar(&o.keep, "keep", 0, "with --incremental: keep this many snapshots, and delete older ones and their blobs (default: keep all)")
 	c.Flags().BoolVar(&o.verify, "verify", false, "with --incremental: first read all blobs of the directory, and replace damaged ones")

@@ -74,9 +74,9 @@ func TestBackupCountsOnlyWhenCurrentAndComplete(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			folder := row.before.write(t)
-			node := startNode(t, map[string]string{"POST /backup?best-effort=&blobs=&unconfirmed=": row.archive}, row.refused)
+			node := startNode(t, map[string]string{"POST /backup?best-effort=&blobs=true&unconfirmed=": row.archive}, row.refused)
 
-			got := node.execute(t, BackupCommand(), filepath.Join(folder, "b"), "--with-blobs")
+			got := node.execute(t, BackupCommand(), filepath.Join(folder, "b"))
 
 			row.want.check(t, got, node)
 			want := files{}
@@ -116,9 +116,9 @@ func TestBackupOfBlobsSaysThatItOmitsCachedLayers(t *testing.T) {
 	} {
 		empty := archiveOf(linking().encode(), admin.BackupReport{})
 		node := startNode(t, map[string]string{
-			"POST /backup?best-effort=&blobs=&unconfirmed=": empty,
-			"POST /backup?best-effort=&unconfirmed=":        empty,
-			"GET /upstreams":                                `{"upstreams": [{}]}`,
+			"POST /backup?best-effort=&blobs=true&unconfirmed=":  empty,
+			"POST /backup?best-effort=&blobs=false&unconfirmed=": empty,
+			"GET /upstreams": `{"upstreams": [{}]}`,
 		}, "")
 
 		got := node.execute(t, BackupCommand(), filepath.Join(t.TempDir(), "b"), flag)

@@ -84,7 +84,7 @@ With --deltas too, changed layers are written as deltas from those blobs.`,
 	f.StringVar(&o.keyFile, "key-file", "", "sign with this Ed25519 private key in PEM, and not with the mesh's key")
 	f.StringVar(&o.maxFile, "max-file", "", "in a folder: split larger blobs into parts of this size; 0 never splits (default: the limit of FAT32, just below 4GiB)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "list the tags and the size, and write nothing")
-	f.BoolVar(&o.isStrict, "strict", false, "fail, and write nothing, if a pattern or pin selects no tag or a named image or platform is missing")
+	f.BoolVar(&o.isStrict, "strict", true, "fail if a pattern or pin selects no tag, or a named image or platform is absent; =false exports the rest")
 	return c
 }
 
@@ -143,7 +143,7 @@ func (o *exportOptions) checkFlags(c *cobra.Command, target string) (err error) 
 func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	req := admin.BundleRequest{
 		Site: o.scope.Site, Repos: o.scope.Repos, Tags: o.scope.Tags, Platforms: o.scope.Platforms, OmitBlobs: o.dryRun, ClientSigns: o.key != nil,
-		Deltas: o.hasDeltas, Attachments: o.attachments,
+		Deltas: o.hasDeltas, Attachments: o.attachments, AllowIncomplete: !o.isStrict,
 	}
 	if req.List, req.Names, err = o.readNamedImages(c); err != nil {
 		return err
@@ -165,10 +165,10 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	if err != nil {
 		return explainFailedExport(err)
 	}
-	cli.PrintWarnings(c, b.Omissions)
-	if o.isStrict && len(b.Omissions) > 0 {
-		return errors.New("the bundle would be incomplete, so nothing was written; to export the rest, omit --strict")
+	if err := bundle.CheckComplete(b.Omissions); err != nil && o.isStrict { // a node of 0.10.0 does not refuse that itself
+		return err
 	}
+	cli.PrintWarnings(c, b.Omissions)
 	external, err := b.FindExternalLayers(c.Context(), req.Have)
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ func TestBackupCountsOnlyOnceItsFileIsDurable(t *testing.T) {
 	for _, call := range []string{"sync b.partial", "sync ."} {
 		folder := t.TempDir()
 		node := startNode(t, map[string]string{
-			"POST /backup?best-effort=&unconfirmed=": archiveOf(linking().encode(), admin.BackupReport{}),
+			"POST /backup?best-effort=&blobs=true&unconfirmed=": archiveOf(linking().encode(), admin.BackupReport{}),
 		}, "")
 
 		err := disktrace.Fail(t, folder, call, syscall.EIO, func() error {

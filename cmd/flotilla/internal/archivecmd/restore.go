@@ -39,7 +39,7 @@ func RestoreCommand() *cobra.Command {
 		Long: `Restore a backup into a mesh that has no repositories of its own. The backup replaces any
 mirrored images whose upstream is online. The mesh keeps its own identity and members.
 
-If the archive lacks the blobs, push the images again: until then, pulls of them fail.
+A backup without blobs needs --allow-incomplete, unless the mesh has them.
 With - the archive is read from standard input. From a directory of incremental backups,
 the newest snapshot is restored, or the one named by --snapshot.
 
@@ -215,6 +215,7 @@ type preview struct {
 // returns an error. An incomplete backup also needs --allow-incomplete.
 func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backup preview) (err error) {
 	summary := backup.Summary
+	needsBlobsOfMesh := summary.Blobs == 0 && summary.Lost == 0 && summary.ImagesTotal > 0 && !o.allowIncomplete
 	if !o.confirm.Yes {
 		backup.Refusal = cli.WarnIfRefused(c, func(mesh *client.Client) error {
 			_, err := mesh.Restore(c.Context(), http.NoBody)
@@ -226,6 +227,9 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 		}
 		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
 			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Any mirrored images there would be replaced.\n", name, describeContents(summary), o.DisplayServer())
+			if needsBlobsOfMesh {
+				fmt.Fprintln(out, "That works only if the mesh has the blobs, or with --allow-incomplete.")
+			}
 			if backup.Archived.Total > 0 {
 				fmt.Fprintf(out, "That works only once you have thawed %s.\n", cli.Pluralize(backup.Archived.Total, "archived object"))
 			}
@@ -236,6 +240,11 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() && !o.allowIncomplete {
 		return fmt.Errorf("%s is incomplete: it lacks %s; restore the rest with --allow-incomplete", name, cli.Pluralize(summary.MissingTotal, "blob"))
+	}
+
+	// The node checks any other restore itself, but a take-over has changed the bucket by then.
+	if needsBlobsOfMesh && o.takesOver {
+		return fmt.Errorf("%s has no blobs; restore only its metadata with --allow-incomplete", name)
 	}
 	return err
 }

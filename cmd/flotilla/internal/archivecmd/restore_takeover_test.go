@@ -47,6 +47,8 @@ func TestTakeOverChangesTheMarkerOnlyAfterAllChecks(t *testing.T) {
 	withClone := directoryOf(map[string]records{older: linking(), newest: linking("layer").withSaves(newest)})
 	withLastCopy := directoryOf(map[string]records{newest: linking()})
 	withLastCopy["snapshots/"+newest+"/info.json"] = `{"lastCopies": ["` + digest.FromString("layer").String() + `"]}`
+	withoutBlobs := directoryOf(map[string]records{newest: linking("gone").withImage("gone")})
+	withoutBlobs["snapshots/"+newest+"/info.json"] = `{"metadataOnly": true}`
 	status := admin.BucketStatus{Mesh: "new"}
 	takenOver := expectation{change: fullRestore, body: `"url":"` + bucketURL, says: "The mesh serves 1 blob (5 B)|bucket save --watch", omits: "would|warning"}
 
@@ -56,6 +58,7 @@ func TestTakeOverChangesTheMarkerOnlyAfterAllChecks(t *testing.T) {
 		want           expectation
 	}{
 		"confirmed":            {whole, "--yes", "", takenOver},
+		"without blobs":        {withoutBlobs, "--yes", "", expectation{err: "has no blobs"}},
 		"preview":              {whole, "--zones east", "", expectation{err: notConfirmed, says: "(zones: east)|" + newest + " holds", omits: "checks only"}},
 		"preview in JSON":      {whole, "--json", "", expectation{err: notConfirmed}},
 		"a last copy":          {withLastCopy, "--yes", "", expectation{change: fullRestore, body: `"unlinked":["sha256:`}},

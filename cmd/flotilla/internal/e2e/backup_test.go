@@ -42,8 +42,8 @@ func TestBackupRestore(t *testing.T) {
 	blob := bytes.Repeat([]byte("blob"), 100_000)
 	url := push(t, from.addrs[0], blob)
 	names, all := filepath.Join(t.TempDir(), "names.tar"), filepath.Join(t.TempDir(), "all.tar")
-	from.want(t, 0, "no blobs", 1, "backup", names)
-	from.want(t, 0, "1 blob (391 KiB)", 1, "backup", all, "--with-blobs")
+	from.want(t, 0, "no blobs", 1, "backup", names, "--with-blobs=false")
+	from.want(t, 0, "1 blob (391 KiB)", 1, "backup", all)
 	from.want(t, 1, "exists", 1, "backup", all)
 	from.want(t, 1, "holds repositories", 0, "restore", all, "--yes")
 
@@ -57,6 +57,8 @@ func TestBackupRestore(t *testing.T) {
 	if err := os.WriteFile(half, b[:len(b)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
+	to.want(t, 1, "has no blobs, and this mesh lacks them", 1, "restore", names, "--yes")
+	to.want(t, 1, "has no blobs, and this mesh lacks them", 0, "restore", names, "--yes")
 	to.want(t, 1, "half.tar", 1, "restore", half, "--yes")
 	to.want(t, 0, "restored the metadata and 1 blob (391 KiB)", 1, "restore", all, "--yes")
 	for _, addr := range to.addrs {

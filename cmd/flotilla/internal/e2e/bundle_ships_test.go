@@ -86,8 +86,8 @@ func TestPinsAndBundlesFromAFileOfImageNames(t *testing.T) {
 	centre.no("pin add --zone default --images "+centre.saveFile("bad.txt", "a\nb c"), "line 2")
 
 	folder := filepath.Join(centre.dir, "b1")
-	centre.no("bundle export --strict --images "+file+" "+folder, "nothing was written")
-	centre.ok("bundle export --attachments signature --images "+file+" "+folder, "no image pos/later-0:v1")
+	centre.no("bundle export --images "+file+" "+folder, "nothing was written")
+	centre.ok("bundle export --strict=false --attachments signature --images "+file+" "+folder, "no image pos/later-0:v1")
 	ship.ok("bundle trust --allow pos/** " + centre.ok("bundle key"))
 	ship.ok("bundle import " + folder)
 	ship.ok("edge status", "3 of 3 desired tags are in sync")

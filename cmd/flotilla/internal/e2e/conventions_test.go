@@ -125,6 +125,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"settings set keep-deleted soon", commands.ExitUsage, "such as 7d", ""},
 		{"settings set keep-deleted 1d --yes", 0, "restored for", `"keepDeletedSeconds":86400`},
 		{"gc --deleted --dry-run", 0, "would be deleted", `"preview"`},
+		{"drain n1 --dry-run --yes", commands.ExitFailed, "no other member stores blobs", ""},
+		{"drain n1 --cancel --dry-run", 0, "would stay in the mesh", `"preview"`},
 		{"drain n1 --cancel", 0, "n1 is in service", `"state":"in"`},
 		{"remove n1", commands.ExitFailed, "add --yes", ""},
 		{"remove n1 --dry-run --yes", 0, "The node is up", `"preview"`},

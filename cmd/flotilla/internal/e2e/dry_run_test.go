@@ -117,6 +117,8 @@ func listDryRunRows(n *operatedNode, dir, receiver, key string) []dryRunRow {
 		{"settings set survive zone", true, ""},
 		{"settings set main-zone nowhere --wait 0", true, "zone"},
 		{"failover --to default", true, "has a leader"},
+		{"drain a", true, "no other member stores blobs"},
+		{"drain a --cancel", false, ""},
 		{"remove a", true, "the only member"},
 
 		{"upstream add a.example --offline --deny secret/**", false, "flotilla get"},

@@ -86,7 +86,7 @@ func TestBackupThroughPipes(t *testing.T) {
 	from, to := asOperator(t), asOperator(t)
 	good := from.pushImage("app", "good", "good", "")
 	from.pushImage("app", "damaged", "damaged", "")
-	whole, messages := from.streams("backup --with-blobs -")
+	whole, messages := from.streams("backup -")
 	if !strings.Contains(messages, "2 blobs") || len(whole)%512 != 0 {
 		t.Errorf("%d bytes on standard output, and %q", len(whole), messages)
 	}
@@ -148,6 +148,7 @@ func TestIncrementalBackup(t *testing.T) {
 	names := filepath.Join(t.TempDir(), "names")
 	from.ok("backup --incremental --with-blobs=false "+names, "no blobs")
 	to.no("restore "+names, "add --yes") // and not: is incomplete
+	asOperator(t).no("restore --yes "+names, "has no blobs, and this mesh lacks them")
 
 	from.streams("upstream add public.example --url https://127.0.0.1:1") // never contacted
 	from.ok("backup --incremental "+dir, "received 0 blobs", "only cached from an upstream")
@@ -167,7 +168,7 @@ func TestRestoreRepository(t *testing.T) {
 	from.pushImage("public.example/app", "v1", "other", "")
 	all, names := filepath.Join(t.TempDir(), "all.tar"), filepath.Join(t.TempDir(), "names.tar")
 	from.ok("backup --with-blobs " + all)
-	from.ok("backup " + names)
+	from.ok("backup --with-blobs=false " + names)
 
 	live := to.pushImage("app", "latest", "live", "")
 	to.pushImage("app", "v1", "live", "")

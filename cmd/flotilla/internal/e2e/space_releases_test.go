@@ -28,17 +28,17 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 	const kept = "3.0 MiB are earlier releases (3 images), kept for rollbacks; keep-releases is 100; lower it with flotilla settings set keep-releases"
 	for _, line := range []string{
 		"space", "space --untagged pos/till", "quota list", "gc", "gc --dry-run", "gc --deleted --dry-run",
-		"gc --keep-untagged 30d --dry-run", "retention status", "rm --untagged pos/till --dry-run", "rm --all pos/till --dry-run",
+		"gc --keep-untagged 30d --dry-run", "retention status", "rm --all pos/till --dry-run",
 	} {
 		r.ok(line, kept)
 	}
-	for _, line := range []string{"space", "quota list", "gc --dry-run", "retention status", "rm --untagged pos/till --dry-run"} {
+	for _, line := range []string{"space", "quota list", "gc --dry-run", "retention status", "rm --all pos/till --dry-run"} {
 		r.ok(line+" --json", `"earlierReleases":{"images":3,`)
 	}
 	requireTexts(t, r.offerImage("pos/till", "big", filler("f", 1024), "", 403), kept, "Delete other images")
 	for _, page := range []string{"/space", "/space/pos/till", "/retention"} {
-		if text := r.browse(page); !strings.Contains(text, kept) || strings.Contains(text, "rm --untagged") {
-			t.Errorf("%s does not explain the releases, or advises their deletion:\n%s", page, text)
+		if text := r.browse(page); !strings.Contains(text, kept) {
+			t.Errorf("%s does not explain the releases:\n%s", page, text)
 		}
 	}
 	requireTexts(t, r.browse("/images/pos/till"), "3.0 MiB are earlier releases", "<code>"+digest.FromString(releases[3]).Encoded()[:12])
@@ -77,7 +77,13 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "2", releases[0]: "will be deleted on"})
 	r.ok("settings set keep-releases 3")
 
-	r.ok("rm --untagged pos/till --yes", "deleted 5 untagged images; no rollback can return to 3 images of earlier releases")
+	r.ok("rm --untagged pos/till --dry-run --json", `"sparedCount":3`)
+	r.ok("rm --untagged pos/till --yes", "deleted 2 untagged images", "3 untagged images will stay", previous, older+"3", "set keep-releases")
+	r.ok("rm --untagged pos/till", "has no untagged images to delete")
+	r.ok("space", "are earlier releases (3 images)")
+	for _, release := range releases[:3] {
+		r.ok("rm --yes pos/till@"+digest.FromString(release).String(), "no rollback can return to 1 image of earlier releases")
+	}
 	if text := r.ok("space"); strings.Contains(text, "earlier releases") {
 		t.Errorf("deleted releases are counted:\n%s", text)
 	}
@@ -96,9 +102,10 @@ func TestRetentionAnnouncesWhatStaysOfDueTags(t *testing.T) {
 	file := r.saveFile("mesh.yaml", `retention: [{repositories: ["**"], tags: ["b*"], newest: 1}]`)
 	r.ok("apply --confirm-deletions 2 -f "+file, "hold up to 2.0 MiB; of these, 1.0 MiB are earlier releases")
 	r.ok("retention status", "hold up to 2.0 MiB.\nOf these, 1.0 MiB are earlier releases")
-	if text := r.ok("rm pos/till:b* --dry-run", "flotilla space --untagged pos/till"); strings.Contains(text, "rm --untagged") {
-		t.Errorf("the advice would delete a release:\n%s", text)
-	}
+
+	// The advice deletes no release.
+	r.ok("rm pos/till:b* --yes", "flotilla rm --untagged pos/till")
+	r.ok("rm --untagged pos/till --yes", "deleted 1 untagged image", "previous image of the pinned tag stable")
 }
 
 func TestEarlierVersionsCountAsReleases(t *testing.T) {

@@ -24,7 +24,8 @@ confirmation. It then deletes exactly that in one transaction, or nothing.
   NAME:TAG         removes a tag
   NAME:PATTERN     removes the tags that match; * matches any characters
   NAME@DIGEST      deletes an image with all its tags
-  --untagged NAME  deletes the images that have no tag
+  --untagged NAME  deletes the images that have no tag, except those that are pinned,
+                   running, served at a site or kept for rollbacks
   --all NAME       deletes the repository
 
 After its last tag is removed, an image can still be pulled by digest, and the tag can be
@@ -33,9 +34,8 @@ long such images are kept.
 
 An image is deleted with its platforms, signatures, SBOMs and other attachments, unless
 they have a tag of their own or belong to another image. A manifest cannot be deleted
-while an index lists it, and immutable tags cannot be removed. The preview names what is
-pinned or in use, and the earlier releases that a rollback would need: --untagged deletes
-those too. flotilla undelete undoes a deletion, by default for a day.`
+while an index lists it, and immutable tags cannot be removed. flotilla undelete undoes a
+deletion, by default for a day.`
 
 type rmOptions struct {
 	cli.Confirmation
@@ -90,6 +90,9 @@ type removal struct {
 
 	EarlierReleases admin.EarlierReleases `json:"earlierReleases,omitzero"` // the part of Bytes that pins kept for rollbacks
 
+	Spared      []admin.SparedImage `json:"spared,omitempty"` // see admin.DeletionResult
+	SparedCount int                 `json:"sparedCount,omitempty"`
+
 	target  admin.DeletionTarget
 	result  admin.DeletionResult
 	image   frame.ImageName    // zero unless the argument names one tag or image
@@ -128,6 +131,8 @@ func runRemoval(c *cobra.Command, r *cli.Remote, args []string, opts rmOptions) 
 		one.Manifests = result.Manifests
 		one.Bytes = result.Bytes
 		one.EarlierReleases = result.EarlierReleases
+		one.Spared = result.Spared
+		one.SparedCount = result.SparedCount
 	}
 	if preview.Transactions > 1 && !opts.inBatches && !opts.DryRun {
 		printPreview(c, all, preview, false)

@@ -27,7 +27,7 @@ func printPreview(c *cobra.Command, all []removal, preview admin.Deletion, isCon
 		case one.target.Tag != "":
 			fmt.Fprintln(c.ErrOrStderr(), one.describePattern(c, would))
 		default:
-			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeSideEffects(would))
+			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeSideEffects(would)+one.describeSpared(c, would))
 		}
 	}
 	for _, line := range preview.InUse {
@@ -72,9 +72,6 @@ func (one removal) describePattern(c *cobra.Command, would string) string {
 	text := fmt.Sprintf("%s of %s %s be removed: %s", cli.Pluralize(result.TagCount, "tag"), result.Repository, would, cli.ListFirstNames(one.Tags, result.TagCount))
 	if result.Final {
 		text += "\n  They are mirrored, and cannot be restored: they return only if the upstream still has them."
-	}
-	if result.HasEarlierReleases {
-		return text + "\n  The images stay. Pins keep earlier releases in this repository; to see which: " + cli.FormatCommand(c, "space --untagged "+result.Repository)
 	}
 	return text + "\n  The images stay; to delete those that then have no tag: " + cli.FormatCommand(c, "rm --untagged "+result.Repository)
 }
@@ -133,7 +130,7 @@ func (one removal) describeSideEffects(would string) (text string) {
 		stays = " %s stay: pushed by digest in the last hour, so a push may be running. --older-than 0 includes such images."
 	}
 	if kept := result.EarlierReleases.Describe(); kept != "" {
-		text += fmt.Sprintf("\n  %s.\n  They %s be deleted anyway, and no rollback or recall can then return to them.", kept, would)
+		text += fmt.Sprintf("\n  %s.\n  No rollback or recall %s be able to return to them.", kept, would)
 	}
 	if result.Platforms > 0 {
 		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", cli.Pluralize(result.Platforms, "manifest"), owner, would)
@@ -149,6 +146,28 @@ func (one removal) describeSideEffects(would string) (text string) {
 	}
 	if result.KeptRecent > 0 {
 		text += "\n  " + cli.Pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)
+	}
+	return text
+}
+
+// describeSpared returns lines that name the untagged images that stay because something needs them.
+func (one removal) describeSpared(c *cobra.Command, would string) string {
+	const maxNamed = 20
+	if one.SparedCount == 0 {
+		return ""
+	}
+
+	repo := one.result.Repository
+	text := fmt.Sprintf("\n  %s %s stay, unless deleted by digest:", cli.Pluralize(one.SparedCount, "untagged image"), would)
+	named := one.Spared[:min(len(one.Spared), maxNamed)]
+	for _, image := range named {
+		text += fmt.Sprintf("\n    %s@%s: %s", repo, cli.ShortDigest(image.Digest), image.Reason)
+	}
+	if more := one.SparedCount - len(named); more > 0 {
+		text += fmt.Sprintf("\n    and %d more; see %s", more, cli.FormatCommand(c, "space --untagged "+repo))
+	}
+	if one.result.HasEarlierReleases {
+		text += "\n  To keep fewer earlier releases: " + cli.FormatCommand(c, "settings set keep-releases NUMBER")
 	}
 	return text
 }

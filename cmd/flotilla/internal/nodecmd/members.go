@@ -1,6 +1,7 @@
 package nodecmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,14 +24,16 @@ import (
 // DrainCommand builds the command "drain".
 func DrainCommand() *cobra.Command {
 	var r cli.Remote
+	var confirm cli.Confirmation
 	var cancel, detach, asJSON bool
 	c := &cobra.Command{
 		Use:   "drain NODE",
-		Short: "Take a node out of service after the others have copied its blobs",
-		Long: `Take a node out of service. The other nodes take over the blobs that it stores,
-while it continues to serve clients. Then it leaves the mesh and its process
-exits, or idles with --managed. The command shows the progress. If you interrupt
-it, the drain continues; run the command again to see the progress.`,
+		Short: "Move a node's blobs to the others, and remove it from the mesh permanently",
+		Long: `Move a node's blobs to the others, and remove it from the mesh permanently. It serves
+clients until then. Its process then exits, or idles with --managed. A reboot needs no drain.
+
+The command shows which failures the mesh will still tolerate, and on a terminal asks.
+If you interrupt it later, the drain continues; run it again to see the progress.`,
 		Args: cli.OneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, isServer, err := frame.FindMember(c.Context(), &r, args[0])
@@ -40,6 +43,17 @@ it, the drain continues; run the command again to see the progress.`,
 			send := r.Client().Drain
 			if cancel {
 				send = r.Client().CancelDrain
+			}
+			switch {
+			case cancel && confirm.DryRun:
+				if err := r.Client().DryRun().CancelDrain(c.Context(), member.Name); err != nil {
+					return err
+				}
+				return confirm.StopWithPreview(c, asJSON, member.Name+" would stay in the mesh.")
+			case !cancel && (confirm.DryRun || member.Standing != "draining"):
+				if err := previewAndConfirmDrain(c, r.Client(), confirm, asJSON, member.Name); err != nil {
+					return err
+				}
 			}
 			if err := send(c.Context(), member.Name); err != nil {
 				return err
@@ -64,9 +78,37 @@ it, the drain continues; run the command again to see the progress.`,
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node returns to service")
+	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain, if the node has not left yet")
 	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return immediately")
+	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
+}
+
+// previewAndConfirmDrain says what the drain of a member leaves, and returns nil if it may begin. Without a terminal
+// it may, because scripts need not give --yes.
+func previewAndConfirmDrain(c *cobra.Command, mesh *client.Client, confirm cli.Confirmation, asJSON bool, name string) error {
+	// A node of 0.10.0 has no dry run for a drain. That must not stop the drain itself during an upgrade.
+	preview, err := mesh.PreviewDrain(c.Context(), name)
+	lacksDryRun := client.StatusCode(err) == http.StatusBadRequest
+	if err != nil && (confirm.DryRun || !lacksDryRun) {
+		return err
+	}
+
+	would := "will"
+	if confirm.DryRun || confirm.MayAsk(c) {
+		would = "would"
+	}
+	text := fmt.Sprintf("%s %s hand over its blobs, and be removed from the mesh permanently. A reboot needs no drain.\n"+
+		"Votes afterwards: %s", name, would, cmp.Or(preview.VotesAfter.Summary, "unknown"))
+	if confirm.DryRun {
+		return confirm.StopWithPreview(c, asJSON, text)
+	}
+
+	fmt.Fprintln(c.ErrOrStderr(), text)
+	if confirm.MayAsk(c) {
+		return cli.ConfirmOnTerminal(c)
+	}
+	return nil
 }
 
 // memberResult is the JSON output of drain and remove. State is in, draining, left or removed.
