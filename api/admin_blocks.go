@@ -3,6 +3,7 @@ package api
 import (
 	"log/slog"
 	"net/http"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -52,8 +53,17 @@ func (s *server) addAndDescribeBlock(r *http.Request, b admin.NewBlock) (admin.B
 		return done, err
 	}
 	describeRecall(&done)
+
+	isTagMirrored := func(t admin.BrokenImage) bool { return s.isMirrored(t.Repository) }
+	if s.isMirrored(b.Repository) || slices.ContainsFunc(done.Tags, isTagMirrored) {
+		done.Warnings = append(done.Warnings, upstreamFallbackWarning)
+	}
 	return done, nil
 }
+
+// upstreamFallbackWarning names the clients that ask their next source after every refusal of a mirror.
+const upstreamFallbackWarning = "the block cannot stop podman, CRI-O or Docker's classic image store " +
+	"from pulling the image from its upstream; for podman and CRI-O, use flotilla mirror config --only"
 
 // removeBlock handles DELETE /flotilla/v1/blocks?digest=.
 func (s *server) removeBlock(w http.ResponseWriter, r *http.Request) error {

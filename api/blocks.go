@@ -29,10 +29,41 @@ func (s *server) refuseIfBlocked(w http.ResponseWriter, r *http.Request, repo st
 }
 
 // isCheckBeforePush recognizes the HEAD with which containerd and BuildKit look at a tag before they push it. After a 403
-// they would not push the fix. Unlike their pulls, it accepts only the type that is pushed, and */*.
+// they would not push the fix.
 func isCheckBeforePush(r *http.Request) bool {
+	return r.Method == http.MethodHead && expectsKnownType(r)
+}
+
+// expectsKnownType reports whether r accepts one type and */*, as containerd and BuildKit do once they have the
+// manifest's descriptor. To resolve a name, they accept all types of manifests.
+func expectsKnownType(r *http.Request) bool {
 	_, others, _ := strings.Cut(r.Header.Get("Accept"), ",")
-	return r.Method == http.MethodHead && strings.TrimSpace(others) == "*/*"
+	return strings.TrimSpace(others) == "*/*"
+}
+
+// mayFallBack reports whether the sender of r uses this mesh as a mirror of another registry, which it may ask next.
+func (s *server) mayFallBack(r *http.Request) bool {
+	registry := namespaceParam(r)
+	if registry == "" {
+		return false
+	}
+	return s.isCentreName(registry) || s.checkHostIsSelf(r, registry) != nil
+}
+
+// refuseWithoutFallback refuses a blocked manifest so that containerd ends the pull. After any 4xx or 5xx, it would
+// get the image from its next host, the upstream. The header Warning already has the reason.
+func refuseWithoutFallback(w http.ResponseWriter, r *http.Request, refusal error) {
+	forbidCaching(w)
+
+	// containerd fetches the platform of an index without resolving it, and then moves on after every status but 2xx.
+	// It stays with a host that has answered, and fails on the missing content.
+	if r.Method == http.MethodGet && expectsKnownType(r) {
+		w.WriteHeader(http.StatusNoContent)
+		return
+	}
+
+	// containerd's resolver gives up on a 3xx that it cannot follow.
+	http.Error(w, toClientError(refusal).Message, http.StatusMultipleChoices)
 }
 
 // checkUnblocked refuses a publication that tags a blocked image.

@@ -59,7 +59,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	}
 
 	choice := parseSiteChoice(r)
-	planned, failure := s.Fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, false)
+	planned, failure := s.Fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, true)
 	view, err := s.newSitesPreview(r, "Pause", choice, failure)
 	if failure != nil {
 		return view, err
@@ -68,11 +68,11 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	sites := admin.Pluralize(planned.Sites, "site", "sites")
 	view.Title = "Pause " + sites + "?"
 	view.Button = "Pause " + sites
-	view.OffersHold = true
 	view.Fields = map[string]string{"form": "pause-sites"}
 	view.Warnings = formatSentences(planned.Warnings)
 	view.Effects = []string{
 		"The sites would keep downloading, but serve their current images until you resume them. That applies to all their pins.",
+		"New tags would stay out of their tag lists, so that version ranges do not select them.",
 		"A site that has already switched to this release stays on it. To undo the release there, recall it.",
 	}
 	return view, nil
@@ -85,7 +85,7 @@ func (s *server) handlePauseForm(w http.ResponseWriter, r *http.Request) error {
 
 	choice := parseSiteChoice(r)
 	actor := auditSiteChange(r, "pause sites "+choice.String(), nil)
-	done, err := s.Fleet.PauseSites(r.Context(), actor, choice, r.PostForm.Has("hold-new-tags"))
+	done, err := s.Fleet.PauseSites(r.Context(), actor, choice, true)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,10 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 	view.Fields = map[string]string{"form": "resume-sites", "plan": hashTargets(planned.Changes)}
 	view.Changes = planned.Changes
 	view.Warnings = formatSentences(planned.Warnings)
-	view.Effects = append(describeFollowing(planned.Following), "Any pause or hold of these sites would end, for all their pins.")
+	view.Effects = append(describeFollowing(planned.Following),
+		"Any pause or hold of these sites would end, for all their pins.",
+		"Version ranges would select the tags that have arrived during a pause.",
+	)
 	if planned.More > 0 {
 		view.Effects = append(view.Effects, admin.Pluralize(planned.More, "further tag", "further tags")+" would move.")
 	}

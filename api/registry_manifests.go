@@ -20,7 +20,12 @@ const maxTagsPerRequest = 100
 // getManifest handles GET and HEAD of a manifest (end-3). Both count as a pull, because a client that has the
 // image sends only a HEAD.
 func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
-	return s.sendManifest(w, r, s.isUse(r))
+	err := s.sendManifest(w, r, s.isUse(r))
+	if oci.IsBlocked(err) && s.mayFallBack(r) {
+		refuseWithoutFallback(w, r, err)
+		return nil
+	}
+	return err
 }
 
 // isUse reports whether the sender's pulls keep images from expiring.

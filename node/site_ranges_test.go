@@ -66,8 +66,7 @@ func TestVersionRangesObeyRecallsAndPauses(t *testing.T) {
 					t.Errorf("the centre has the blocked tag as %+v, %v, want it kept and listed", tags, err)
 				}
 
-				wantText(t, h.administer(http.MethodPost, "site-pause?site=*", ""), "--hold-new-tags")
-				wantText(t, h.administer(http.MethodPost, "site-pause?site=*&hold-new-tags", ""), `"holdsNewTags":true`)
+				wantText(t, h.administer(http.MethodPost, "site-pause?site=*", ""), `"holdsNewTags":true`)
 				next := h.publishVersions("pos/till", "1.3.0")["1.3.0"]
 				h.carryBundleTo(ship)
 				shop.await("the new tag", func() error { return shop.tagged("pos/till", "1.3.0", next.digest) })

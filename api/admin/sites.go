@@ -136,7 +136,7 @@ type SitesChanged struct {
 	Sites      int      `json:"sites"`      // how many the request selected
 	Everywhere bool     `json:"everywhere"` // every live node has applied the change
 	Warnings   []string `json:"warnings,omitempty"`
-	// HoldsNewTags confirms the parameter hold-new-tags of a pause.
+	// HoldsNewTags confirms that a pause keeps new tags out of the tag lists of the sites.
 	HoldsNewTags bool `json:"holdsNewTags,omitempty"`
 }
 
@@ -340,7 +340,7 @@ type SitePin struct {
 	Tag       string   `json:"tag,omitempty" yaml:"tag,omitempty"`                  // pattern or digest; empty means all tags
 	Platforms []string `json:"platforms,omitempty" yaml:"platforms,flow,omitempty"` // empty means all
 	// Newest, unless zero, selects only this many of the most recently pushed tags of each repository,
-	// and the highest version if lower ones have displaced it.
+	// the highest version, and the highest without a suffix.
 	Newest int `json:"newest,omitempty" yaml:"newest,omitempty"`
 	// Together makes a site switch all tags of the pin at once, when it has all their images.
 	Together bool `json:"together,omitempty" yaml:"together,omitempty"`

@@ -37,15 +37,26 @@ func (c *Client) PreviewSiteLosses(ctx context.Context, proposal admin.SitePropo
 	return callJSON[admin.SiteLosses](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-losses", json: proposal})
 }
 
-// PauseSites tells the selected sites to copy their lists, but to move and remove no tag until ResumeSites.
+// PauseSites tells the selected sites to copy their lists, but to move and remove no tag until ResumeSites. New tags
+// stay out of their tag lists.
 func (c *Client) PauseSites(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
-	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-pause", query: siteQuery(sites, nil)})
+	return c.pauseSites(ctx, sites, true)
 }
 
-// PauseSitesAndHoldNewTags is PauseSites, and also keeps the tags that arrive during the pause out of the sites' tag lists.
+// PauseSitesAndHoldNewTags is the same as PauseSites.
 func (c *Client) PauseSitesAndHoldNewTags(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
+	return c.PauseSites(ctx, sites)
+}
+
+// PauseSitesAndListNewTags is PauseSites, but the sites list new tags, so that version ranges select them.
+func (c *Client) PauseSitesAndListNewTags(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
+	return c.pauseSites(ctx, sites, false)
+}
+
+// pauseSites always sends the switch, because it is off by default at a node of 0.10.0.
+func (c *Client) pauseSites(ctx context.Context, sites admin.SiteSelector, holds bool) (admin.SitesChanged, error) {
 	query := siteQuery(sites, nil)
-	query.Set("hold-new-tags", "true")
+	query.Set("hold-new-tags", strconv.FormatBool(holds))
 	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-pause", query: query})
 }
 

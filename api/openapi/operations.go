@@ -260,8 +260,9 @@ func listSiteOperations() []operation {
 		{"DELETE /sites/{site}", "removeSite", forAdmins, "Remove a site", nil, nil, 200, admin.SitesChanged{}},
 		{"POST /site-losses", "previewSiteLosses", forAdmins, "Tell which sites would lose which tags by a change", nil, admin.SiteProposal{}, 200, admin.SiteLosses{}},
 		{"POST /site-inventory", "recordSiteInventory", forAdmins, "Record an inventory, without its blobs, as a site's report", params{textParam("site", "The name of the site.").asRequired()}, admin.Inventory{}, 200, admin.SitesChanged{}},
-		{"POST /site-pause", "pauseSites", forAdmins, "Let sites copy their lists, but move and remove no tag", params{
-			site.asRequired(), labels, switchParam("hold-new-tags", "Also keep new tags out of the sites' tag lists, so that version ranges do not select them."),
+		{"POST /site-pause", "pauseSites", forAdmins, "Let sites copy their lists, but keep their tags as they are", params{
+			site.asRequired(), labels,
+			switchParam("hold-new-tags", "On by default. With false, the sites list new tags, and version ranges select them."),
 		}, nil, 200, admin.SitesChanged{}},
 		{"GET /site-resume", "previewResume", forAuditors, "Tell which tags a resume would switch", params{site, labels}, nil, 200, admin.ResumePreview{}},
 		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold or a pause", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},

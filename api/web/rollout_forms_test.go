@@ -16,7 +16,7 @@ import (
 )
 
 // confirm posts the form of a preview with its hidden fields, and with a reason unless that is empty. It ticks the named boxes.
-func (b browser) confirm(preview reply, reason string, boxes ...string) reply {
+func (b browser) confirm(preview reply, reason string) reply {
 	b.t.Helper()
 	fields := url.Values{}
 	for _, match := range regexp.MustCompile(`type="hidden" name="(\w+)" value="([^"]*)"`).FindAllStringSubmatch(preview.body, -1) {
@@ -24,9 +24,6 @@ func (b browser) confirm(preview reply, reason string, boxes ...string) reply {
 	}
 	if reason != "" {
 		fields.Set("reason", reason)
-	}
-	for _, name := range boxes {
-		fields.Set(preview.extract(`(?s)method="post" action="/rollout.*type="checkbox" name="(`+name+`)"`), "on")
 	}
 
 	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded", "Origin": b.url, "Sec-Fetch-Site": "same-origin"}
@@ -71,8 +68,10 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		ann.get("/rollout/pause").want(403)
 		ann.confirm(pause, "").want(403)
 		root.confirm(pause, "").want(200, "Requested a pause of 1 site")
-		r.operate(http.MethodGet, "sites/shop-1", nil).want(200).lacks("hold-new-tags")
-		root.confirm(pause, "", "hold-new-tags").want(200, "Requested a pause of 1 site")
+		r.operate(http.MethodGet, "sites/shop-1", nil).want(200, "hold-new-tags")
+		r.operate(http.MethodPost, "site-pause?site=shop-1&hold-new-tags=false", nil)
+		r.operate(http.MethodGet, "sites/shop-1", nil).want(200, "paused").lacks("hold-new-tags")
+		r.operate(http.MethodPost, "site-pause?site=shop-1", nil)
 		r.operate(http.MethodGet, "sites/shop-1", nil).want(200, "hold-new-tags")
 
 		release("v2")

@@ -18,8 +18,6 @@ type Preview struct {
 	Action string            // the URL to which Button posts
 	Fields map[string]string // the body of that request
 	Back   string            // the page to which "Cancel" leads
-
-	OffersHold bool // the form has a box for --hold-new-tags
 }
 
 func (Preview) templateName() string { return "preview" }

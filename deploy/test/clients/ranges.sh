@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Unmodified helm resolves the version range ^1 at a site of one node and at a site of three, through a release, a recall, a
-# pause that holds new tags, and a resume. A list of images with --strict is checked on the way. Nothing leaves loopback.
+# pause, and a resume. A list of images with --strict is checked on the way. Nothing leaves loopback.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -48,8 +48,7 @@ follow_range() {
   at_centre block add "$site/till@$(at_centre inspect "$site/till:1.1.0" --json | jq -r .digest)" --reason 'wrong prices' --rollback --yes
   await 30 selects 1.0.0
 
-  at_centre edge pause "$site" 2>&1 | grep -F -- --hold-new-tags
-  at_centre edge pause "$site" --hold-new-tags
+  at_centre edge pause "$site"
   release_chart 1.2.0
   selects 1.0.0
 

@@ -12,9 +12,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-// holdNewTags pauses the shop with --hold-new-tags, and waits until it has confirmed that.
+// holdNewTags pauses the shop, and waits until it has confirmed that.
 func (w *world) holdNewTags(ctx context.Context, _ step) error {
-	_, err := w.operator().PauseSitesAndHoldNewTags(ctx, admin.SiteSelector{Site: "shop"})
+	_, err := w.operator().PauseSites(ctx, admin.SiteSelector{Site: "shop"})
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // A client that follows a version range deploys the highest tag in the tag list. So a site's tag lists omit the tags of
-// blocked images, and on request those that arrive during a pause. Pulls by name do not change.
+// blocked images, and those that arrive during a pause. Pulls by name do not change.
 
 // IsTagOmitted reports whether the tag list of repo leaves the tag out. Only sites omit tags, because the syncs of other
 // meshes delete what a centre does not list. It reads only local state.

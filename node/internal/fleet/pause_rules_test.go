@@ -12,41 +12,17 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
-func TestWhichPinsSelectNewTags(t *testing.T) {
-	t.Parallel()
-	for _, row := range []struct {
-		pin  admin.SitePin
-		want bool
-	}{
-		{admin.SitePin{Repo: "app"}, true},
-		{admin.SitePin{Repo: "app", Tag: "1.*"}, true},
-		{admin.SitePin{Repo: "pos/*", Tag: "stable"}, false},
-		{admin.SitePin{List: "pods"}, false},
-	} {
-		if got := selectsNewTags(row.pin); got != row.want {
-			t.Errorf("%+v selects new tags: %t, want %t", row.pin, got, row.want)
-		}
-	}
-}
-
-func TestOutdatedSitesAreNotKnownToHoldTags(t *testing.T) {
+func TestWhichSitesAreOutdated(t *testing.T) {
 	t.Parallel()
 	for version, isOutdated := range map[string]bool{"v0.9.3": true, "v0.10.0": false, "v1.0.0": false, "": false} {
-		for _, holds := range []bool{false, true} {
-			v := newRunningView("shop", sitelist.Runs{})
-			v.known.Report.Version = version
-			if holds {
-				v.site.Settings = v.site.Settings.WithNewTagsHeld()
-			}
-			class := &SiteClass{members: []*siteView{&v}}
+		v := newRunningView("shop", sitelist.Runs{})
+		v.known.Report.Version = version
+		class := &SiteClass{members: []*siteView{&v}}
 
-			isHolding := class.CountSitesHoldingTags() == 1
-			isNamed := slices.Equal(class.ListOutdatedSites(), []string{"shop"})
+		isNamed := slices.Equal(class.ListOutdatedSites(), []string{"shop"})
 
-			if isNamed != isOutdated || isHolding != (holds && !isOutdated) {
-				t.Errorf("%q, asked to hold: %t: it is named: %t, and holds: %t; want it taken for outdated: %t",
-					version, holds, isNamed, isHolding, isOutdated)
-			}
+		if isNamed != isOutdated {
+			t.Errorf("a site with %q is named as outdated: %t, want %t", version, isNamed, isOutdated)
 		}
 	}
 }
@@ -86,7 +62,7 @@ func TestOnlyAReportOnAPausedListConfirmsAPause(t *testing.T) {
 	}
 }
 
-func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
+func TestAPauseWarnsOnlyOfOutdatedSites(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
@@ -101,7 +77,7 @@ func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
 			warnsOf         string
 		}{
 			{"shop", true, true, ""},
-			{"shop", false, false, "pos/"},
+			{"shop", false, false, ""},
 			{"outdated", true, true, "outdated"},
 			{"outdated", true, false, "outdated"},
 			{"outdated", false, false, "outdated"},

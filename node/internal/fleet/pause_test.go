@@ -19,12 +19,13 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 		pause := func(site string, holdsNewTags bool, want string) {
 			t.Helper()
 			send := m.admin.PauseSites
-			if holdsNewTags {
-				send = m.admin.PauseSitesAndHoldNewTags
+			if !holdsNewTags {
+				send = m.admin.PauseSitesAndListNewTags
 			}
 			done, err := send(t.Context(), admin.SiteSelector{Site: site})
 			m.must(err)
-			if got := strings.Join(done.Warnings, "\n"); !strings.Contains(got, want) || (got == "") != (want == "") || done.HoldsNewTags != holdsNewTags {
+			if got := strings.Join(done.Warnings, "
+"); !strings.Contains(got, want) || (got == "") != (want == "") || done.HoldsNewTags != holdsNewTags {
 				t.Errorf("the pause of %s with holdsNewTags=%t gives %+v, want the warning %q", site, holdsNewTags, done, want)
 			}
 		}
@@ -42,35 +43,26 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/**", Tag: "stable"})
 		m.pin(admin.SitePin{Site: "shop", Repo: "pos/**", Tag: "1.*"})
 		pause("old", false, "")
-		pause("shop", false, "pause with --hold-new-tags")
-		confirm(shop, "v0.10.0-dev")
-		confirm(old, "v0.9.0")
-
-		pause("shop", true, "")
-		wantDetails(shop, admin.SiteCopying, "has not confirmed the pause")
-		confirm(shop, "v0.10.0-dev")
 		pause("shop", false, "")
-		wantDetails(shop, admin.SiteComplete, "paused, and new tags are withheld")
-
-		pause("*", true, "may ignore the pause or --hold-new-tags; upgrade old")
+		confirm(shop, "v0.10.0-dev")
 		confirm(old, "v0.9.0")
-		wantDetails(old, admin.SiteComplete, "it may ignore --hold-new-tags")
+		wantDetails(shop, admin.SiteComplete, "paused, but it lists new tags")
+
+		for _, holds := range []bool{true, false} {
+			pause("shop", holds, "")
+			wantDetails(shop, admin.SiteCopying, "has not confirmed the pause")
+			confirm(shop, "v0.10.0-dev")
+
+			if s := shop.list.Settings; !s.IsPaused() || s.HoldsNewTags() != holds {
+				t.Errorf("a repeated pause gives the settings %+v, want that they hold new tags: %t", s, holds)
+			}
+		}
+
+		pause("*", true, "may ignore the pause, or list new tags; upgrade old")
+		confirm(old, "v0.9.0")
+		wantDetails(old, admin.SiteComplete, "its outdated version may list new tags")
 		if !old.list.Settings.IsPaused() {
 			t.Errorf("an older site gets the settings %+v, want a pause", old.list.Settings)
 		}
-
-		found, err := m.nodes[0].ClassifySites(t.Context(), admin.SiteSelector{Site: "*"})
-		m.must(err)
-		holding := 0
-		for _, class := range found.Classes {
-			holding += class.CountSitesHoldingTags()
-		}
-		if holding != 1 {
-			t.Errorf("%d sites count as holding new tags, want only the newer one", holding)
-		}
-
-		_, err = m.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
-		m.must(err)
-		pause("shop", false, "pause with --hold-new-tags")
 	})
 }

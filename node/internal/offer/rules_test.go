@@ -285,6 +285,9 @@ func TestTheHighestVersionStaysBesideTheNewestTags(t *testing.T) {
 	for newestFirst, want := range map[string]string{
 		"2.0 1.0 1.5":    "2.0 1.0",
 		"v1.1 v1.0 v2.0": "v1.1 v1.0 v2.0",
+
+		"latest main 1.1.0 1.0.0":   "latest main 1.1.0",
+		"2.0.0-rc2 2.0.0-rc1 1.9.0": "2.0.0-rc2 2.0.0-rc1 1.9.0",
 	} {
 		var tags []metadata.TagDetails
 		for i, name := range strings.Fields(newestFirst) {

@@ -29,9 +29,7 @@ func (s *Service) PreviewResume(ctx context.Context, sites admin.SiteSelector) (
 	preview := admin.ResumePreview{Sites: found.Selected, Warnings: describeUncounted(found, newAuditor())}
 	var all []siteMoves
 	var unknown admin.SiteCount
-	var holding int
 	for _, class := range found.Classes {
-		holding += class.CountSitesHoldingTags()
 		if !awaitsResume(class) {
 			continue
 		}
@@ -42,10 +40,6 @@ func (s *Service) PreviewResume(ctx context.Context, sites admin.SiteSelector) (
 	}
 	if unknown.Count > 0 {
 		preview.Warnings = append(preview.Warnings, fmt.Sprintf("sites that may switch further tags, because their reports are incomplete: %s", unknown))
-	}
-	if holding > 0 {
-		preview.Warnings = append(preview.Warnings, fmt.Sprintf("tags that arrived during the pause appear at %s, where semver ranges then select them",
-			admin.Pluralize(holding, "site", "sites")))
 	}
 	preview.Following = predictFollowing(found.Classes, newAuditor(), planResume)
 	preview.Warnings = append(preview.Warnings, warnOfWaits(preview.Following, adviseNoLimits)...)

@@ -51,7 +51,8 @@ func blockAddCommand() *cobra.Command {
 		Use:   "add NAME@DIGEST --reason TEXT",
 		Short: "Block an image in all repositories and at all sites",
 		Long: `Block an image with all its platforms, in all repositories and at all sites. Pulls get 403
-with the reason, and no tag can be set on it. Nothing is deleted.
+with the reason, and no tag can be set on it. Nothing is deleted. containerd, which would
+then ask a mirrored image's upstream, gets "300 Multiple Choices" instead, and gives up.
 
 With --rollback, each tag of the image is rolled back to its last image that can be pulled,
 also at paused sites. This is called a recall. The other tags of a --together pin are rolled
@@ -241,7 +242,8 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	if err := result.printChanges(out); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(out, "The block does not remove the image from Kubernetes nodes, or keep containerd from pulling a mirrored image from its upstream.\nflotilla block list shows the sites that have not confirmed the block.")
+	_, err := fmt.Fprintln(out, "The block does not remove the image from Kubernetes nodes.\n"+
+		"flotilla block list shows the sites that have not confirmed the block.")
 	return err
 }
 

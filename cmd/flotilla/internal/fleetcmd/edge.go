@@ -329,14 +329,16 @@ func edgePauseCommand() *cobra.Command {
 	c := siteChangeCommand("pause PATTERN", "Let sites download releases, but not switch to them", "requested a pause of",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			sites := admin.SiteSelector{Site: pattern, Labels: labels}
-			if holdsNewTags {
-				return mesh.PauseSitesAndHoldNewTags(c.Context(), sites)
+			if !holdsNewTags {
+				return mesh.PauseSitesAndListNewTags(c.Context(), sites)
 			}
 			return mesh.PauseSites(c.Context(), sites)
 		})
-	c.Flags().BoolVar(&holdsNewTags, "hold-new-tags", false, "also keep new tags out of the sites' tag lists, so that version ranges do not select them")
+	c.Flags().BoolVar(&holdsNewTags, "hold-new-tags", true, "keep new tags out of the sites' tag lists")
+	c.Flags().Lookup("hold-new-tags").Hidden = true
 	c.Long = `Let sites download releases, but not switch to them. A paused site moves and removes no
-tag. Its state is "staged" once it has downloaded all images that are pinned for it.
+tag, and keeps new tags out of its tag lists, so that version ranges do not select them.
+Its state is "staged" once it has downloaded all images that are pinned for it.
 flotilla edge resume lets it switch.
 
 flotilla edge list shows which sites have confirmed the pause.`

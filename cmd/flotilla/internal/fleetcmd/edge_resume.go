@@ -87,6 +87,9 @@ func printResumeResult(out io.Writer, result resumeResult) error {
 	} else if result.DryRun {
 		text = "would resume " + sites
 	}
+	if result.DryRun {
+		text += "\nVersion ranges would select the tags that have arrived during a pause."
+	}
 	_, err := fmt.Fprintln(out, text)
 	return err
 }

@@ -149,7 +149,8 @@ patterns or image list name is replaced, and omitted flags return to their defau
 The command shows what that would remove, and on a terminal asks for confirmation.`
 	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that store each blob; with 2, the zone still serves the images while one of its nodes is down")
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
-	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and always the highest version number (default: all)")
+	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, "+
+		"and always the highest version and the highest without a suffix (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin atomically, once the site has downloaded all their images")
 	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")

@@ -102,7 +102,8 @@ func addSyncFlags(c *cobra.Command, s *admin.Sync) {
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
 	f.StringArrayVar(&s.ExcludeTags, "exclude-tag", nil, "pattern of tags to leave out; may be repeated")
 	f.StringVar(&s.Semver, "semver", "", "range of versions to copy, such as '>=1.25, <2' (default: any tag)")
-	f.IntVar(&s.Newest, "newest", 0, "copy only this many versions of each repository, the highest (default all)")
+	f.IntVar(&s.Newest, "newest", 0, "copy only this many versions of each repository, the highest, "+
+		"and always the highest that is no pre-release (default all)")
 	f.StringVar(&s.Hours, "hours", "", "when the sync may run, in UTC, such as 22:00-06:00 (default: always)")
 	cli.AddFlagAlias(f, "window", "hours")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/newest"
 )
 
 const (
@@ -139,8 +140,21 @@ func (f tagFilter) selectTags(tags []string, blocked ...string) []string {
 	if f.newest == 0 || len(versions) <= f.newest {
 		return selected
 	}
-	oldest := versions[len(versions)-f.newest]
-	return slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && f.parseVersion(tag).LessThan(oldest) })
+
+	slices.Reverse(versions)
+	isKept := map[string]bool{}
+	for _, version := range newest.Keep(versions, f.newest, formatWithoutBuild) {
+		isKept[formatWithoutBuild(version)] = true
+	}
+	return slices.DeleteFunc(selected, func(tag string) bool {
+		return f.mustBeVersion(tag) && !isKept[formatWithoutBuild(f.parseVersion(tag))]
+	})
+}
+
+// formatWithoutBuild returns the same text for equal versions, such as v1.27 and 1.27.0+up3.
+func formatWithoutBuild(version *semver.Version) string {
+	text, _, _ := strings.Cut(version.String(), "+")
+	return text
 }
 
 // CompareVersions puts a pre-release before its release, and names such as latest after all versions.

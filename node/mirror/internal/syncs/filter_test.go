@@ -27,3 +27,25 @@ func TestHelmVersionsWithBuildMetadata(t *testing.T) {
 		t.Errorf("the order is %q", sorted)
 	}
 }
+
+func TestCandidatesDoNotDisplaceTheCurrentRelease(t *testing.T) {
+	tags := strings.Fields("1.8.0 1.9.0 v1.9 1.9.0-alpine 2.0.0-rc1 2.0.0-rc1-alpine 2.0.0-rc2 latest")
+	for _, row := range []struct {
+		sync          admin.Sync
+		blocked, want string
+	}{
+		{admin.Sync{Newest: 1, Semver: ">=1.0.0-0"}, "", "1.9.0 v1.9 2.0.0-rc2"},
+		{admin.Sync{Newest: 1, Semver: ">=1.0.0-0"}, "1.9.0 v1.9", "1.8.0 2.0.0-rc2"},
+		{admin.Sync{Newest: 1, Semver: ">=1.0.0-0", Tags: []string{"*-alpine"}}, "", "1.9.0-alpine 2.0.0-rc1-alpine"},
+		{admin.Sync{Newest: 1, Semver: ">=2.0.0-0"}, "", "2.0.0-rc2"},
+		{admin.Sync{Newest: 1}, "", "1.9.0 v1.9"},
+	} {
+		f, err := compileTagFilter(row.sync)
+
+		got := strings.Join(f.selectTags(tags, strings.Fields(row.blocked)...), " ")
+
+		if err != nil || got != row.want {
+			t.Errorf("%+v without %q selects %q, %v; want %q", row.sync, row.blocked, got, err, row.want)
+		}
+	}
+}
