@@ -104,11 +104,14 @@ func TestABlockOfAMirroredImageNamesTheClientsThatPassIt(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNodeWithBlock(t)
+		if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), true); err != nil {
+			t.Fatal(err)
+		}
 
 		for repo, want := range map[string]bool{"hub.example/app": true, "own/app": false} {
 			body := `{"repository":"` + repo + `","digest":"` + blockedDigest.String() + `","reason":"wrong prices"}`
 
-			got := n.do(t, "POST", "/flotilla/v1/blocks", head{"Content-Type": "application/json"}, body).want(t, 200, nil)
+			got := n.do(t, "POST", "/flotilla/v1/blocks", with(root, "application/json"), body).want(t, 200, nil)
 
 			if strings.Contains(got.body, "cannot stop podman") != want {
 				t.Errorf("a block in %s gives %s, want podman named: %t", repo, got.body, want)

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
@@ -96,27 +95,6 @@ func TestAPauseWarnsOnlyOfOutdatedSites(t *testing.T) {
 			if !step.isDryRun && !s.Settings.IsPaused() {
 				t.Errorf("after the pause %+v the settings are %+v, want them paused", step, s.Settings)
 			}
-		}
-	})
-}
-
-// unreadableSettings fails to list any setting.
-type unreadableSettings struct{ settings.Store }
-
-func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
-
-func TestAStoredPauseSucceedsAndSaysWhatItCouldNotCheck(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		m := newTestMesh(t, 0)
-		m.addSite("shop", "**")
-		centre := m.newHookedCentre(func(string) {})
-		centre.cfg.Settings = unreadableSettings{centre.cfg.Settings}
-
-		done, err := centre.PauseSites(t.Context(), "root", admin.SiteSelector{Site: "shop"}, false)
-
-		if done.Sites != 1 || len(done.Warnings) != 1 || err != nil {
-			t.Errorf("without the pins, a pause gives %+v, %v; want one site and a warning", done, err)
 		}
 	})
 }

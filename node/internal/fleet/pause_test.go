@@ -24,8 +24,7 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 			}
 			done, err := send(t.Context(), admin.SiteSelector{Site: site})
 			m.must(err)
-			if got := strings.Join(done.Warnings, "
-"); !strings.Contains(got, want) || (got == "") != (want == "") || done.HoldsNewTags != holdsNewTags {
+			if got := strings.Join(done.Warnings, "\n"); !strings.Contains(got, want) || (got == "") != (want == "") || done.HoldsNewTags != holdsNewTags {
 				t.Errorf("the pause of %s with holdsNewTags=%t gives %+v, want the warning %q", site, holdsNewTags, done, want)
 			}
 		}
