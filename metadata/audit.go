@@ -76,10 +76,7 @@ func (c *Catalog) listEdits(ctx context.Context, cmd *wire.Command) (edits []Edi
 		}
 		edits = append(edits, edit)
 	}
-	policies := cmd.GetSettings().GetPolicies()
-	if op := cmd.GetPolicy(); op != nil {
-		policies = []*wire.Policy{op}
-	}
+	policies := listPolicies(cmd)
 	if len(policies) == 0 {
 		return edits, nil
 	}

@@ -33,6 +33,7 @@
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
 //	writes_promote.go      copies an image to another repository in one transaction
 //	writes_cluster.go      several settings of the mesh, changed in one transaction with other settings
+//	writes_default_goal.go the survival goal of a mesh whose operator has stated none
 //	writes_zones.go        waits until a change is stored in a second zone
 //	link_kinds.go          reads and writes of provisional links
 //	settings.go            reads and writes of settings

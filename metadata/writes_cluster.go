@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -53,19 +54,33 @@ func (c *Catalog) CheckClusterChange(cc ClusterChange) error {
 			return err
 		}
 	}
+
+	cc, _, err := c.planGoalMarker(cc)
+	if err != nil {
+		return err
+	}
 	return c.state.CheckPolicies(cc.toPolicies())
 }
 
 // ChangeWithCluster is Change, and applies cc in the same transaction.
 func (c *Catalog) ChangeWithCluster(ctx context.Context, actor string, cc ClusterChange, changes ...Change) (everywhere bool, err error) {
-	op := &wire.Settings{Changes: toWireSettings(changes), Policies: cc.toPolicies()}
 	if err = c.CheckClusterChange(cc); err == nil && len(changes) > 0 {
-		err = state.CheckChanges(op.Changes)
+		err = state.CheckChanges(toWireSettings(changes))
 	}
 	if err != nil {
 		return false, fmt.Errorf("change settings: %w", err)
 	}
-	return c.writeAndAwaitMembers(ctx, "change settings", &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}})
+
+	cc, marker, err := c.planGoalMarker(cc)
+	if err != nil {
+		return false, fmt.Errorf("change settings: %w", err)
+	}
+	return c.writeAndAwaitMembers(ctx, "change settings", newClusterCommand(actor, cc, slices.Concat(changes, marker)))
+}
+
+func newClusterCommand(actor string, cc ClusterChange, changes []Change) *wire.Command {
+	op := &wire.Settings{Changes: toWireSettings(changes), Policies: cc.toPolicies()}
+	return &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}}
 }
 
 // CheckReplicaCount returns an error unless a mesh can keep n copies of each blob.

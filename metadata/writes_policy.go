@@ -14,20 +14,36 @@ func (c *Catalog) SetReplicas(ctx context.Context, actor string, n int) error {
 	if err := CheckReplicaCount(n); err != nil {
 		return fmt.Errorf("set the number of copies: %w", err)
 	}
-	copies := int64(n)
-	return wrapWrite("set the number of copies", c.writePolicy(ctx, actor, &wire.Policy{Replicas: &copies}))
+	return wrapWrite("set the number of copies", c.writePlacement(ctx, actor, ClusterChange{Replicas: &n}))
 }
 
 // SetSurviveZone sets Cluster.SurviveZone. It returns ErrDenied if blobs cannot have copies in two
-// zones.
+// zones. The goal is no longer the default then, even if it has the same value.
 func (c *Catalog) SetSurviveZone(ctx context.Context, actor string, on bool) error {
-	return wrapWrite("set the survival goal", c.writePolicy(ctx, actor, &wire.Policy{SurviveZone: &on}))
+	return wrapWrite("set the survival goal", c.writePlacement(ctx, actor, ClusterChange{SurviveZone: &on}))
 }
 
 // SetMainZone sets Cluster.MainZone, or clears it if zone is "". The votes move afterwards. It
 // returns ErrDenied if no member of the zone can lead.
 func (c *Catalog) SetMainZone(ctx context.Context, actor, zone string) error {
 	return wrapWrite("set the main zone", c.writePolicy(ctx, actor, &wire.Policy{MainZone: &zone}))
+}
+
+// writePlacement commits the one field of cc, together with its effect on a default goal.
+func (c *Catalog) writePlacement(ctx context.Context, actor string, cc ClusterChange) error {
+	if err := c.Sync(ctx); err != nil {
+		return err
+	}
+	cc, marker, err := c.planGoalMarker(cc)
+	if err != nil {
+		return err
+	}
+
+	if len(marker) == 0 {
+		return c.writePolicy(ctx, actor, cc.toPolicies()[0])
+	}
+	_, err = c.write(ctx, newClusterCommand(actor, cc, marker))
+	return err
 }
 
 func (c *Catalog) writePolicy(ctx context.Context, actor string, op *wire.Policy) error {
@@ -38,14 +54,20 @@ func (c *Catalog) writePolicy(ctx context.Context, actor string, op *wire.Policy
 // checkWithoutProposing takes the place of the commit in a dry run. Of the checks of the state machine it runs only
 // those for the mesh's settings, because the callers of other operations have made them already.
 func (c *Catalog) checkWithoutProposing(ctx context.Context, cmd *wire.Command) error {
-	if cmd.GetPolicy() == nil && cmd.GetSites() == nil && cmd.GetMember() == nil { // other callers would take their data for stored
+	policies := listPolicies(cmd)
+	if len(policies) == 0 && cmd.GetSites() == nil && cmd.GetMember() == nil { // other callers would take their data for stored
 		return oci.ErrUnsupported.Because("this change has no dry run")
 	}
 	if err := c.Sync(ctx); err != nil {
 		return err
 	}
-	if cmd.GetPolicy() == nil {
-		return nil
+	return c.state.CheckPolicies(policies)
+}
+
+// listPolicies returns the changes that cmd makes to the fields of Cluster.
+func listPolicies(cmd *wire.Command) []*wire.Policy {
+	if op := cmd.GetPolicy(); op != nil {
+		return []*wire.Policy{op}
 	}
-	return c.state.CheckPolicies([]*wire.Policy{cmd.GetPolicy()})
+	return cmd.GetSettings().GetPolicies()
 }

@@ -17,6 +17,7 @@ type job struct {
 	interval   time.Duration
 	trigger    func() <-chan struct{} // returns a channel that starts a run before the interval ends; may be nil
 	leaderOnly bool                   // a run is skipped unless this node leads when it is due
+	isUrgent   bool                   // a trigger takes effect at once, without timing.minTriggerGap
 	run        func(ctx context.Context)
 }
 
@@ -47,6 +48,10 @@ func (n *Node) isLeader() bool { return n.catalog.Status().State == "leader" }
 
 // repeat runs j until ctx ends. A trigger takes effect no sooner than minTriggerGap after the last run.
 func (j job) repeat(ctx context.Context, minTriggerGap time.Duration, isLeader func() bool) {
+	if j.isUrgent {
+		minTriggerGap = 0
+	}
+
 	for gap := time.Duration(0); j.awaitTurn(ctx, gap); gap = minTriggerGap {
 		if !j.leaderOnly || isLeader() {
 			j.run(ctx)

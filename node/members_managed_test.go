@@ -172,7 +172,7 @@ func TestManaged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		found := metadata.Recovered{Cluster: metadata.Cluster{ID: mesh, Epoch: 1, SurviveZone: true}}
+		found := metadata.Recovered{Cluster: metadata.Cluster{ID: mesh, Epoch: 1}}
 		found.LastCommand.Term, found.LastCommand.Index = 1000, 1000
 		err = errors.Join(dir.SavePendingRejoin(found, false), os.RemoveAll(dir.Path(datadir.CatalogDir)))
 		dir.Close()

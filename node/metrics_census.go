@@ -31,7 +31,7 @@ func (p *componentCollector) collectCensus(out scrape, pass mesh.Health) {
 		only := c.OnlyInZone[zone]
 		out.gauge("zone_only_blobs", "Blobs without a live copy outside a zone; 0 in a mesh with one zone. Each blob is counted on one node.", float64(only.Blobs), label{"of_zone", zone})
 		out.gauge("zone_only_seconds", "How long the oldest of flotilla_zone_only_blobs has had no copy outside the zone, in seconds.", secondsSince(only.Since), label{"of_zone", zone})
-		out.gauge("zone_loss_survived", "1 if pushes would go on without a zone, as this node sees the mesh.", boolToFloat(votes.SurvivesZone(zone)), label{"of_zone", zone})
+		out.gauge("zone_loss_survived", "1 if pushes would go on without a zone, and none be lost, as this node sees the mesh. Always 0 with survive node.", boolToFloat(votes.SurvivesZone(zone)), label{"of_zone", zone})
 		if zone == p.n.cfg.Zone {
 			out.gauge("zone_applied_index", "Index of the last log entry that this node has applied, by its zone. The highest value of the mesh minus that of a zone is the zone's lag.", float64(p.n.catalog.Applied()), label{"of_zone", zone})
 		}

@@ -183,6 +183,7 @@ type Node struct {
 
 	// Background work and shutdown.
 	scrubDue        chan struct{}      // signalled when an operator requests a scrub
+	defaultGoalDue  chan struct{}      // signalled when the members or the mesh's settings change
 	running         sync.WaitGroup     // all goroutines that stopComponents waits for
 	cancel          context.CancelFunc // cancels the context of the goroutines in running
 	fatal           chan error         // holds the first error passed to fail
@@ -243,6 +244,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.log = slog.New(memberNameHandler{n.recentLog.Tee(cfg.Log.Handler()), &n.logNames})
 	n.laterEpochs = make(chan trust.Identity, 1)
+	n.defaultGoalDue = make(chan struct{}, 1)
 	n.fingerprint = machineFingerprint(cfg.Name)
 	n.stopOnce = sync.OnceFunc(n.stopComponents)
 	var lifetime context.Context

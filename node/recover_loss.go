@@ -22,6 +22,13 @@ import (
 // checkRecoveryKeptChanges compares this node's old Raft log with the log that the mesh was recovered from,
 // as reported in a member's hello, and records the loss that findRecoveryLoss finds.
 func (n *Node) checkRecoveryKeptChanges(ctx context.Context, state datadir.State, hello helloResponse) error {
+	if state.MustKeepChanges {
+		if err := n.dataDir.ApplyAcceptedLoss(); err != nil {
+			return err
+		}
+		state = n.dataDir.CurrentState()
+	}
+
 	own := state.LastChange
 	for _, p := range n.members.Peers() {
 		if _, isKnown := hello.recoveredLogEnd(own.Epoch); isKnown || own.Index == 0 || p.ID == n.id() || p.Cluster != state.Returning {
@@ -61,8 +68,9 @@ func (n *Node) findRecoveryLoss(state datadir.State, hello helloResponse) (*meta
 	aside := cmp.Or(metadata.Aside(dir), "the metadata that was set aside")
 	switch {
 	case state.MustKeepChanges && n.cfg.Managed:
-		return nil, fmt.Errorf("%s: they are in %s, and this node's log names them; to keep them, repeat them in the recovered mesh, or undo the recovery (see docs/guides/operate/failover.md); "+
-			"to discard them, run flotilla recover --rejoin --accept-loss, or start the node with an empty data folder", cause, aside)
+		return nil, fmt.Errorf("%s: they are in %s, and flotilla recover --rejoin on this node lists them; "+
+			"to keep them, repeat them in the recovered mesh, or undo the recovery (see docs/guides/operate/failover.md); "+
+			"to discard them, run flotilla recover --rejoin --accept-loss --yes on this node, which may keep running", cause, aside)
 	case state.MustKeepChanges && !isKnown:
 		return nil, fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
 	case state.MustKeepChanges:

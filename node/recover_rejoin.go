@@ -12,7 +12,7 @@ import (
 
 // Rejoining holds the options of Rejoin.
 type Rejoining struct {
-	Data       string // data directory of the stopped node
+	Data       string // data directory of a node that is stopped, or waits with newer changes
 	Yes        bool   // false is a dry run
 	AcceptLoss bool   // the node may have changes that the recovered mesh lacks
 	Log        *slog.Logger
@@ -24,6 +24,8 @@ type Rejoined struct {
 	Epoch metadata.Epoch   // the one that the node gives up
 	Lost  metadata.Changes // those that the recovered mesh lacks
 	Aside string           // directory of the metadata that was set aside
+
+	IsRunning bool // the node has been waiting, and needs no start
 }
 
 // ErrLossNotAccepted is the error of Rejoin for a node that may have newer changes.
@@ -31,6 +33,7 @@ var ErrLossNotAccepted = errors.New("this node may have changes that the recover
 
 // Rejoin sets the metadata of a stopped node aside, so that its next start joins the mesh that was recovered without it.
 // The node keeps its blobs, and finds the mesh through the nodes that it knew. Rejoin is safe to repeat.
+// It also ends the wait of a running node that has newer changes.
 func Rejoin(r Rejoining) (Rejoined, error) {
 	if _, err := os.Stat(r.Data); err != nil {
 		return Rejoined{}, fmt.Errorf("data folder: %w", err)
@@ -39,6 +42,13 @@ func Rejoin(r Rejoining) (Rejoined, error) {
 		return Rejoined{}, fmt.Errorf("no node has run in %s: name its data directory with --data", r.Data)
 	}
 	f, err := datadir.Open(r.Data)
+	if errors.Is(err, datadir.ErrInUse) {
+		if waiting, isWaiting := datadir.FindWaitingNode(r.Data); isWaiting {
+			out, err := r.carryOut(waiting.PlanRejoin(), waiting.AcceptLoss)
+			out.IsRunning = true
+			return out, err
+		}
+	}
 	if err != nil {
 		return Rejoined{}, err
 	}
@@ -48,7 +58,12 @@ func Rejoin(r Rejoining) (Rejoined, error) {
 	if err != nil {
 		return Rejoined{}, err
 	}
-	out := Rejoined{Mesh: plan.Cluster.ID, Epoch: plan.Cluster.Epoch, Lost: plan.Lost}
+	return r.carryOut(plan, func() (string, error) { return f.Rejoin(plan) })
+}
+
+// carryOut calls rejoin if the options approve plan.
+func (r Rejoining) carryOut(plan datadir.RejoinPlan, rejoin func() (aside string, err error)) (out Rejoined, err error) {
+	out = Rejoined{Mesh: plan.Cluster.ID, Epoch: plan.Cluster.Epoch, Lost: plan.Lost}
 	if !out.Lost.IsEmpty() && !r.AcceptLoss {
 		return out, ErrLossNotAccepted
 	}
@@ -56,6 +71,6 @@ func Rejoin(r Rejoining) (Rejoined, error) {
 		return out, nil
 	}
 
-	out.Aside, err = f.Rejoin(plan)
+	out.Aside, err = rejoin()
 	return out, err
 }

@@ -272,11 +272,10 @@ func TestRepeatedRecoveryIgnoresTheCopyOfAnEarlierEpoch(t *testing.T) {
 	})
 }
 
-func TestLaterVoterKeepsItsChangesInAMeshThatSurvivesAZone(t *testing.T) {
+func TestLaterVoterKeepsItsChanges(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		c := newSmallCluster(t, 3, func(cfg *Config) { cfg.Zone = cfg.Name })
-		failOnError(t, c.nodes[1].catalog.SetSurviveZone(t.Context(), "test", true))
+		c := newSmallCluster(t, 3)
 		failOnError(t, c.nodes[1].catalog.Sync(t.Context()))
 		c.stopAll()
 		data := c.cfgs[1].Data

@@ -251,7 +251,7 @@ func wantRecoveryRefused(t *testing.T, r Recovery, advice string) {
 	}
 }
 
-// With survive node, the survivor with the newer log joins a failover that named the wrong node first. The second half
+// The survivor with the newer log joins a recovery that named the wrong node first, after --accept-loss. The second half
 // follows "Getting dropped changes back" in the manual.
 func TestRecoverDroppedChangesAfterRejoin(t *testing.T) {
 	t.Parallel()
@@ -271,6 +271,9 @@ func TestRecoverDroppedChangesAfterRejoin(t *testing.T) {
 		abandoned := c.mustRecover(behind, "n1", "n0").Epoch
 		aside := c.mustRecover(ahead, "n1", "n0").Aside
 		c.restart(behind)
+		c.mustEnd(c.cfgs[ahead], "run it here again with --accept-loss")
+		_, err := Recover(Recovery{Data: c.cfgs[ahead].Data, Voters: []string{"n1", "n0"}, Yes: true, AcceptLoss: true})
+		failOnError(t, err)
 		c.restart(ahead)
 		c.awaitWarningCode(ahead, health.RecoveryLoss, aside)
 		c.awaitWritable(ahead, behind)

@@ -47,10 +47,12 @@ func TestStatusAfterLossOfZone(t *testing.T) {
 				return nil
 			})
 		}
-		c.await("pushes to survive the loss of the zone without votes", func() error {
+		c.await("pushes to go on without the zone that has no votes", func() error {
 			metrics := string(c.do(0, http.StatusOK, http.MethodGet, "/metrics", nil).body)
 			zones := c.nodes[0].Status(t.Context()).ZoneStatus
-			if zones[0].PushesSurvive || !zones[1].PushesSurvive || !strings.Contains(metrics, `flotilla_zone_loss_survived{of_zone="b"} 1`) {
+			isClaimed := zones[0].PushesSurvive || zones[1].PushesSurvive ||
+				!strings.Contains(metrics, `flotilla_zone_loss_survived{of_zone="b"} 0`)
+			if isClaimed || zones[0].MayLosePushes || !zones[1].MayLosePushes {
 				return fmt.Errorf("%+v, or the metrics disagree", zones)
 			}
 			return nil
@@ -112,6 +114,7 @@ func TestShopsCloseAtNight(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		const office = 4
 		c := newCluster(t, 1, func(cfg *Config) { cfg.Zone = "hq" })
+		c.operate(0, http.StatusAccepted, http.MethodPut, "settings/survive?value=node")
 		for i := 1; i < 2*office; i++ {
 			c.add(func(cfg *Config) {
 				cfg.Zone = "hq"

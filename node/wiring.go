@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/address"
@@ -206,6 +207,7 @@ func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
 		return
 	}
 	n.members.SetRosterAndGoal(roster, c.Replicas, c.SurviveZone)
+	backoff.Wake(n.defaultGoalDue)
 }
 
 func (n *Node) storeAddrHints(members []metadata.Member) {

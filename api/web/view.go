@@ -124,6 +124,7 @@ type ZoneRisk struct {
 	Name          string
 	IsDown        bool // no member of the zone is up
 	PushesSurvive bool
+	MayLosePushes bool
 	OnlyHere      *int64 // blobs without a live copy in another zone
 	OnlyHereSince time.Time
 	LogLag        *uint64 // log entries

@@ -34,6 +34,10 @@ func weightOf(number int) int {
 // shops: at night all shops go off at once. The head office, which is whole, goes
 // on taking pushes.
 func shops(ctx context.Context, w *world, _ options) error {
+	// The shops may vote, so the default would spread the votes over them.
+	if err := w.changeSetting(ctx, w.mesh[0], "survive", "node"); err != nil {
+		return err
+	}
 	if err := w.settle(ctx); err != nil {
 		return err
 	}

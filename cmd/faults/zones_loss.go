@@ -82,6 +82,9 @@ type lossRun struct {
 func (w *world) newLossRun(ctx context.Context, losses int) (*lossRun, error) {
 	r := w.newRand()
 	run := &lossRun{world: w, rand: r, reuser: w.newPusher("reuser", r), uploader: w.newPusher("uploader", r), bystanders: map[string]*pusher{}}
+	if err := w.changeSetting(ctx, w.mesh[0], "survive", "node"); err != nil {
+		return nil, err
+	}
 	if err := run.uploadOldBlobs(ctx, losses); err != nil {
 		return nil, err
 	}

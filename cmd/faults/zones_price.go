@@ -60,6 +60,10 @@ func measurePrice(ctx context.Context, w *world, _ options) error {
 			}
 		}
 	}
+
+	if err := w.applyGoal(ctx); err != nil {
+		return err
+	}
 	p := w.newPusher("app", w.newRand())
 	var err error
 	for k := range prices {

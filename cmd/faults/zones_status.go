@@ -170,10 +170,10 @@ func (w *world) awaitHealth(ctx context.Context) error {
 	return w.awaitStatus(ctx, "the mesh is healthy", func(meshStatus) error { return nil })
 }
 
-// applyGoal makes the setting that the topology asks for, and waits for its effect.
+// applyGoal waits for the effect of the goal that the topology asks for. "survive zone" must come without a setting.
 func (w *world) applyGoal(ctx context.Context) error {
-	if w.topology.survivesZone {
-		if err := w.changeSetting(ctx, w.mesh[0], "survive", "zone"); err != nil {
+	if !w.topology.survivesZone {
+		if err := w.changeSetting(ctx, w.mesh[0], "survive", "node"); err != nil {
 			return err
 		}
 	}

@@ -21,7 +21,7 @@ func defaultLink() rig.Link { return rig.Link{RoundTrip: 30 * time.Millisecond, 
 type topology struct {
 	name         string
 	nodes        []placement
-	survivesZone bool // the mesh gets "survive zone" before the scenario's first fault
+	survivesZone bool // the mesh has three zones, and keeps its default of "survive zone"
 }
 
 // placement is where one node is.

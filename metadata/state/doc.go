@@ -17,6 +17,7 @@
 //	rules_pulls.go          the last pull of each manifest
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
+//	survive_default.go      the setting that marks the survival goal as not stated
 //	rules_expire.go         expiry of links, retention of untagged manifests
 //	rules_deadline.go       rejects commands that arrive too long after their upload
 //	rules_index.go          indexes added by feature level 2

@@ -66,7 +66,7 @@ func readForecast(status admin.Status, place string) forecast {
 	isSafe := func(onlyThere *int64) bool { return status.Health == "ok" && onlyThere != nil && *onlyThere == 0 }
 	for _, z := range status.ZoneStatus {
 		if z.Name == place {
-			return forecast{claimSurvivesZone, z.PushesSurvive, isSafe(z.OnlyHere)}
+			return forecast{claimSurvivesZone, z.PushesSurvive || z.MayLosePushes, isSafe(z.OnlyHere)}
 		}
 	}
 	for _, m := range status.Members {

@@ -56,6 +56,9 @@ func (sum Summary) describeZones(s *admin.Status) (zones []admin.ZoneStatus) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		z := admin.ZoneStatus{Name: name, Members: members[name], Up: up[name], PushesSurvive: s.Votes.SurvivesZone(name)}
+		staysWritable := s.Votes.Voters > 0 && s.Votes.Spare >= 0 && !slices.Contains(s.Votes.NeededZones, name)
+		z.MayLosePushes = staysWritable && !z.PushesSurvive
+
 		// If members of several zones are down, nobody knows which of them has the unavailable blobs.
 		isAmbiguous := sum.Unavailable > 0 && zonesWithDown[name] && len(zonesWithDown) > 1
 		if only := sum.OnlyInZone[name]; s.Copies.Unknown == "" && !isAmbiguous {

@@ -122,6 +122,9 @@ func (r State) MeshID() string { return cmp.Or(r.Cluster, r.Returning) }
 // IsMember reports whether this node has joined a mesh, or has finished creating one.
 func (r State) IsMember() bool { return r.Cluster != "" && !r.Founding }
 
+// ErrInUse is the error of Open for a directory that another process has locked.
+var ErrInUse = errors.New("another flotilla process is using it")
+
 // Open creates dir if necessary, locks it, and loads or generates the node's identity.
 func Open(dir string) (*Dir, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -135,7 +138,7 @@ func Open(dir string) (*Dir, error) {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
 	if !isLocked {
-		return nil, fmt.Errorf("data folder %s: another flotilla process is using it", dir)
+		return nil, fmt.Errorf("data folder %s: %w", dir, ErrInUse)
 	}
 
 	f := &Dir{Root: dir, lock: lock}
@@ -293,7 +296,7 @@ func (f *Dir) IsShadowed() bool {
 // SavePendingRejoin records that this node must rejoin its mesh in another epoch, without using the metadata
 // described by found.
 func (f *Dir) SavePendingRejoin(found metadata.Recovered, isLossAccepted bool) error {
-	return f.savePendingRejoin(found.Cluster, State{LastChange: FindLastChange(found), MustKeepChanges: found.Cluster.SurviveZone && !isLossAccepted})
+	return f.savePendingRejoin(found.Cluster, State{LastChange: FindLastChange(found), MustKeepChanges: !isLossAccepted})
 }
 
 // savePendingRejoin stores the conditions in next for rejoining the mesh c.

@@ -8,6 +8,7 @@
 //	last_run.go    where the node last ran, so that a copy finds its original
 //	prepare.go     the steps before a start: planned recoveries and new identities
 //	rejoin.go      whether and how a node gives up its epoch for another
+//	waiting.go     lets a running node that waits with newer changes give them up
 //	recovery.go    starts a new epoch, and records where the log ended
 //	origin.go      the recovery with which the epoch began
 //	comparison.go  what a fenced node and the recovered mesh lack of each other

@@ -295,9 +295,9 @@ func TestNodePromisesOneFounder(t *testing.T) {
 	}
 }
 
-func TestRejoinMustKeepChangesThatSurviveAZone(t *testing.T) {
+func TestRejoinMustKeepChangesUnlessTheLossIsAccepted(t *testing.T) {
 	f := openDir(t, t.TempDir())
-	for _, row := range []struct{ survivesZone, isLossAccepted, want bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
+	for _, row := range []struct{ survivesZone, isLossAccepted, want bool }{{true, false, true}, {true, true, false}, {false, false, true}, {false, true, false}} {
 		found := metadata.Recovered{
 			Cluster: metadata.Cluster{Epoch: 1, SurviveZone: row.survivesZone},
 			Term:    8, Index: 9, LastCommand: state.Position{Term: 2, Index: 3}, LogTime: time.Unix(4, 0),

@@ -30,18 +30,10 @@ type RejoinPlan struct {
 // PlanRejoin returns what a stopped node would give up to join another epoch of its mesh.
 func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 	state := f.CurrentState()
-	unknown := metadata.Changes{IsIncomplete: true}
-	plan := RejoinPlan{Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}}
 	if state.Returning != "" {
-		plan.aside = metadata.Aside(f.Path(CatalogDir))
-		if c := f.readComparison(); c != nil && c.Own.Epoch == state.After {
-			plan.Lost = c.Ahead
-			return plan, nil
-		}
-		plan.unreported = state.LastChange
-		plan.Lost.IsIncomplete = state.MustKeepChanges
-		return plan, nil
+		return f.planPendingRejoin(), nil
 	}
+	plan := RejoinPlan{Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}}
 
 	// If both sides were recovered, this one loses all changes of its epoch.
 	var since *metadata.Position
@@ -53,7 +45,7 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 		return plan, errNoOtherEpoch
 	}
 	if err != nil {
-		plan.Lost = unknown
+		plan.Lost.IsIncomplete = true
 		return plan, nil
 	}
 
@@ -67,6 +59,28 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 	return plan, nil
 }
 
+// planPendingRejoin is PlanRejoin for a node that has set its metadata aside already.
+func (f *Dir) planPendingRejoin() RejoinPlan {
+	state := f.CurrentState()
+	plan := RejoinPlan{
+		Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)},
+		aside:   metadata.Aside(f.Path(CatalogDir)),
+	}
+	if c := f.readComparison(); c != nil && c.Own.Epoch == state.After {
+		plan.Lost = c.Ahead
+		return plan
+	}
+
+	plan.unreported = state.LastChange
+	plan.Lost.IsIncomplete = state.MustKeepChanges
+	return plan
+}
+
+// nextState returns the conditions on which the node rejoins once the operator has approved p.
+func (p RejoinPlan) nextState() State {
+	return State{MayRenewIdentity: true, LastChange: p.unreported}
+}
+
 // Rejoin carries out plan, and returns the directory that has the old metadata.
 func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
 	// The node must not tell others where a recovery began that it gives up.
@@ -76,7 +90,7 @@ func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
 		}
 	}
 
-	aside, err = f.prepareRejoin(plan.Cluster, State{MayRenewIdentity: true, LastChange: plan.unreported})
+	aside, err = f.prepareRejoin(plan.Cluster, plan.nextState())
 	return cmp.Or(plan.aside, aside), err
 }
 
@@ -113,7 +127,7 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 	case hasNothingNewer && (isManaged || isFailover):
 	case isManaged:
 		next.LastChange = FindLastChange(found)
-		next.MustKeepChanges = found.Cluster.SurviveZone || isFailover
+		next.MustKeepChanges = true
 	default:
 		return nil
 	}

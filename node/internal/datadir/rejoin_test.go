@@ -61,7 +61,9 @@ func TestWhenAFencedNodeRejoins(t *testing.T) {
 		"an interrupted rejoin":            {event: halfway(State{MayRenewIdentity: true}), want: "rejoins"},
 		"an interrupted recover":           {event: halfway(State{}), want: "stays"},
 		"managed, nothing newer":           {event: compared(Comparison{}), isManaged: true, want: "rejoins"},
-		"managed, newer after --recover":   {event: compared(Comparison{Ahead: newerPush}), isManaged: true, want: "rejoins and reports"},
+		"managed, newer after --recover":   {event: compared(Comparison{Ahead: newerPush}), isManaged: true, want: "waits"},
+		"managed, a newer block":           {event: compared(Comparison{Ahead: metadata.Changes{Settings: 1}}), isManaged: true, want: "waits"},
+		"managed, not compared":            {event: writeFile(comparisonFile, "{"), isManaged: true, want: "waits"},
 		"managed, newer after a failover":  {event: compared(Comparison{IsFailover: true, Ahead: newerPush}), isManaged: true, want: "waits"},
 	} {
 		f := copyAfter(t, member, fence, row.event)
@@ -81,20 +83,6 @@ func TestWhenAFencedNodeRejoins(t *testing.T) {
 		if got != row.want {
 			t.Errorf("%s: the node %s, want that it %s", name, got, row.want)
 		}
-	}
-}
-
-func TestManagedNodeKeepsChangesThatSurviveAZone(t *testing.T) {
-	member := foundMesh(t, func(t *testing.T, catalog *metadata.Catalog) {
-		const id = "00000000-0000-4000-8000-000000000004"
-		requireSuccess(t, catalog.Join(t.Context(), metadata.Member{ID: id, Name: "b1", Key: []byte(id[4:]), Zone: "b", Weight: 1, Level: metadata.FeatureLevel}))
-		requireSuccess(t, catalog.SetReplicas(t.Context(), "admin", 2))
-		requireSuccess(t, catalog.SetSurviveZone(t.Context(), "admin", true))
-	})
-	f := copyAfter(t, member, fence)
-
-	if _, err := f.PrepareToStart(true, false, discard); err != nil || !f.CurrentState().MustKeepChanges {
-		t.Errorf("the start gives %v and %+v, want the node to wait for a mesh that has its changes", err, f.CurrentState())
 	}
 }
 

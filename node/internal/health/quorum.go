@@ -154,12 +154,11 @@ func joinWithConjunction(names []string, conjunction string) string {
 	return strings.Join(names[:last], ", ") + " " + conjunction + " " + names[last]
 }
 
-// VoterPlacementWarnings warns if the loss of one voter or zone would stop pushes although other
+// VoterPlacementWarnings warns if the loss of one voter would stop pushes although other
 // running members could vote.
 func VoterPlacementWarnings(s admin.Status) []string {
 	var eligible, optedOut, owners int // running non-voters that may vote; those with --voter=false; members with a weight that may vote
 	up := s.Votes.Voters - s.Votes.Down
-	zones := map[string]bool{} // zones with a running member that may vote
 	for _, m := range s.Members {
 		mayVote := !m.NoVote || isVoter(m)
 		if m.Standing == "draining" {
@@ -170,9 +169,6 @@ func VoterPlacementWarnings(s admin.Status) []string {
 		}
 		if m.State != "up" {
 			continue
-		}
-		if mayVote {
-			zones[m.Zone] = true
 		}
 		switch {
 		case isVoter(m):
@@ -191,9 +187,6 @@ func VoterPlacementWarnings(s admin.Status) []string {
 			which = "one more voter"
 		}
 		return []string{fmt.Sprintf("the mesh becomes read-only if %s fails, although %d more members could vote: %s", which, eligible+optedOut, adviceForMoreVoters(up, eligible, owners))}
-	case len(s.Votes.NeededZones) > 0 && len(zones) > 2 && s.Cluster.Survive != admin.SurviveZone: // with the goal, package survival warns
-		return []string{fmt.Sprintf("the mesh becomes read-only if zone %s fails, although members in %d zones could vote: to spread the voters, give three zones about the same number of nodes, or run flotilla settings set survive zone",
-			joinWithConjunction(s.Votes.NeededZones, "or"), len(zones))}
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func TestVotesStatus(t *testing.T) {
 
 		{"a:lead a:vote a:vote", "3 voters, quorum 2; tolerates 1 node failure", 1, "a", ""},
 		{"hq:lead hq:vote hq:vote shop", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", ""}, // two zones have no better
-		{"hq:lead hq:vote hq:vote s1 s2", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", "the mesh becomes read-only if zone hq fails, although members in 3 zones could vote"},
+		{"hq:lead hq:vote hq:vote s1 s2", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", ""},
 		{"hq:lead hq:vote hq:vote s1:barred s2", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", ""},
 		{"a:lead b:vote c:vote c", "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure, or the failure of any one zone", 1, "", ""},
 		{"a:lead a:vote b:vote", "3 voters (a: 2, b: 1), quorum 2; tolerates 1 node failure; read-only if zone a fails", 1, "a", ""},

@@ -11,8 +11,14 @@ import (
 
 // RefineFaultTolerance lowers the fault tolerance in votes, which considers only the Raft quorum, to the
 // failures that pushes survive according to t. t also considers blob owners, links and failure domains.
-func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus, t tolerance.Result) admin.VotesStatus {
+//
+// Unless goal is admin.SurviveZone, the result tolerates the loss of no zone: the mesh may stay writable, but an
+// acknowledged push may be in that zone alone.
+func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus, t tolerance.Result, goal string) admin.VotesStatus {
 	votes.Survives = t.Survives
+	if goal != admin.SurviveZone {
+		votes.Survives.Zones = nil
+	}
 	if votes.Voters == 0 || votes.Spare < 0 {
 		return votes
 	}
@@ -28,8 +34,14 @@ func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus,
 	}
 	limited := votes
 	limited.Spare = min(votes.Spare, t.Survives.AnyNodes)
-	limited.NeededZones = slices.DeleteFunc(slices.Sorted(maps.Keys(zones)), votes.SurvivesZone)
+	limited.NeededZones = slices.DeleteFunc(slices.Sorted(maps.Keys(zones)), func(zone string) bool {
+		return slices.Contains(t.Survives.Zones, zone)
+	})
+
 	phrase := DescribeFaultTolerance(limited, len(zones))
+	if goal != admin.SurviveZone && limited.Spare > 0 && len(limited.NeededZones) == 0 {
+		phrase = DescribeFaultTolerance(limited, 1) + "; the failure of a zone may lose the latest pushes"
+	}
 	switch {
 	case t.LacksOwners:
 		phrase = "read-only until more of the nodes that store blobs are up"

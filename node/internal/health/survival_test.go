@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 )
@@ -39,7 +40,7 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 			nodes = append(nodes, ring.Node{ID: m.ID, Zone: m.Zone, Weight: m.Weight})
 		}
 		losses := tolerance.Assess(members, ring.New(nodes, 3), func(from, to string) bool { return c.broken == from+">"+to })
-		v := RefineFaultTolerance(SummarizeVoters(members), members, losses)
+		v := RefineFaultTolerance(SummarizeVoters(members), members, losses, admin.SurviveZone)
 		if v.Summary != c.want {
 			t.Errorf("%s:\n got %q\nwant %q", c.members, v.Summary, c.want)
 		}
@@ -47,6 +48,12 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 			if v.Spare > v.Survives.AnyNodes || slices.Contains(v.NeededZones, m.Zone) == v.SurvivesZone(m.Zone) {
 				t.Errorf("%s: the fields disagree: %+v", c.members, v)
 			}
+		}
+
+		byNode := RefineFaultTolerance(SummarizeVoters(members), members, losses, admin.SurviveNode)
+		want := strings.Replace(c.want, ", or the failure of any one zone", "; the failure of a zone may lose the latest pushes", 1)
+		if byNode.Summary != want || len(byNode.Survives.Zones) > 0 || !slices.Equal(byNode.NeededZones, v.NeededZones) {
+			t.Errorf("%s with survive node: %+v, want %q, and no zone that is survived", c.members, byNode, want)
 		}
 	}
 }
@@ -57,7 +64,7 @@ func TestSummaryPromisesNoElectionWithoutAQuorum(t *testing.T) {
 		"a:vote a:vote,down a:vote,down": "3 voters, quorum 2; only 1 voter is up",
 	} {
 		members := voting(text)
-		if got := RefineFaultTolerance(SummarizeVoters(members), members, tolerance.Result{}).Summary; got != want {
+		if got := RefineFaultTolerance(SummarizeVoters(members), members, tolerance.Result{}, admin.SurviveZone).Summary; got != want {
 			t.Errorf("with the members %s, the summary is %q, want %q", text, got, want)
 		}
 	}

@@ -40,8 +40,9 @@ had not received are lost. Members that are not in --voters are removed. To brin
 run this command there with --rejoin in place of --voters, and start the node. That sets
 its metadata aside, and keeps its blobs, which may be the only copy of an image.
 
-With the setting "survive zone", a node that has newer changes than the first refuses
-to rejoin, and says how to keep them. The full procedure is in docs/guides/operate/failover.md.`,
+A node that has newer changes than the first rejoins only after --accept-loss, and says how to
+keep them. With --managed, it keeps running meanwhile: use --rejoin there without stopping it.
+The full procedure is in docs/guides/operate/failover.md.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			r.Yes = confirm.Yes
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -76,7 +77,7 @@ to rejoin, and says how to keep them. The full procedure is in docs/guides/opera
 	}
 	cli.AddJSONFlag(c, &asJSON)
 	r.Data = cli.LocalDataDir
-	cli.AddDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
+	cli.AddDataFlag(c, &r.Data, "data directory of this node, which must be stopped unless it waits to rejoin; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	c.Flags().BoolVar(&isRejoin, "rejoin", false, "set this node's metadata aside, so that its next start joins the mesh that was recovered without it")
 	confirm.AddFlags(c, "recover; without this flag, the command only shows what it would do")

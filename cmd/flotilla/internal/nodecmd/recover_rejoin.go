@@ -21,6 +21,8 @@ type rejoinResult struct {
 	// MayLoseMore says that the logs could not be compared completely.
 	MayLoseMore bool   `json:"mayLoseMore"`
 	Aside       string `json:"aside,omitempty"` // directory to which the metadata was moved
+
+	isRunning bool // the node has been waiting, and needs no start
 }
 
 func runRejoin(c *cobra.Command, options node.Rejoining, asJSON bool) error {
@@ -30,7 +32,7 @@ func runRejoin(c *cobra.Command, options node.Rejoining, asJSON bool) error {
 	}
 
 	result := rejoinResult{
-		Mesh: done.Mesh, Epoch: done.Epoch.String(), Aside: done.Aside,
+		Mesh: done.Mesh, Epoch: done.Epoch.String(), Aside: done.Aside, isRunning: done.IsRunning,
 		LostCount: done.Lost.Images + done.Lost.Settings, Lost: append([]string{}, done.Lost.Names...), MayLoseMore: done.Lost.IsIncomplete,
 	}
 	if err := cli.PrintResult(c, asJSON, result, printRejoin); err != nil {
@@ -67,6 +69,11 @@ func printRejoin(out io.Writer, r rejoinResult) error {
 		_, err := fmt.Fprintln(out, "metadata   to be set aside; the blobs stay")
 		return err
 	}
-	_, err := fmt.Fprintf(out, "metadata   set aside at %s; the blobs stay\nStart the node. It joins the recovered mesh.\n", r.Aside)
+
+	nextStep := "Start the node. It joins the recovered mesh."
+	if r.isRunning {
+		nextStep = "The running node now joins the recovered mesh."
+	}
+	_, err := fmt.Fprintf(out, "metadata   set aside at %s; the blobs stay\n%s\n", r.Aside, nextStep)
 	return err
 }

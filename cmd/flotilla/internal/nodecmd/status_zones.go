@@ -21,8 +21,11 @@ func printZones(out io.Writer, zones []admin.ZoneStatus) error {
 		pushes := "read-only"
 		blobs := "unknown"
 		log := "unknown"
-		if z.PushesSurvive {
+		switch {
+		case z.PushesSurvive:
 			pushes = "writable"
+		case z.MayLosePushes:
+			pushes = "may lose pushes"
 		}
 		if z.OnlyHere != nil {
 			blobs = fmt.Sprint(*z.OnlyHere)
@@ -40,4 +43,16 @@ func printZones(out io.Writer, zones []admin.ZoneStatus) error {
 		fmt.Fprintf(w, "%s\t%d of %d\t%s\t%s\t%s\n", z.Name, z.Up, z.Members, pushes, blobs, log)
 	}
 	return w.Flush()
+}
+
+// formatSurvivalGoal returns the goal in effect, with its meaning.
+func formatSurvivalGoal(s admin.ClusterStatus) string {
+	text := "node (pushes need no copy in a second zone)"
+	if s.Survive == admin.SurviveZone {
+		text = "zone (a push is acknowledged once two zones have stored it)"
+	}
+	if s.IsSurviveDefault {
+		text += ", by default"
+	}
+	return text
 }

@@ -109,14 +109,6 @@ func describeFirstLogin(dir string, r setup.Result) string {
 	fmt.Fprintf(&b, "  docker login %s %s\n", cli.QuoteForShell(r.Registry), account)
 	fmt.Fprintf(&b, "  flotilla login %s %s\n", server, account)
 
-	zones := map[string]bool{}
-	for _, n := range r.Nodes {
-		zones[n.Zone] = true
-	}
-	if len(zones) > 2 { // with two, the setting stops pushes whenever the link is down
-		b.WriteString("  flotilla settings set survive zone\n")
-	}
-
 	b.WriteString("\nKeep the directory, and keep it secret: it gives full control of the mesh.\n")
 	return b.String()
 }
