@@ -22,6 +22,16 @@ func (a *Archiver) adoptSettings(ctx context.Context, backup metadata.Cluster) (
 	return err
 }
 
+// compareSettings returns the warnings of describeSettingDifferences. A default goal gets none, because it follows
+// the zones as they join.
+func (a *Archiver) compareSettings(backup metadata.Cluster) []string {
+	mesh := a.cfg.Catalog.Cluster()
+	if isDefault, _ := a.cfg.Catalog.IsGoalDefault(); isDefault {
+		backup.SurviveZone = mesh.SurviveZone
+	}
+	return describeSettingDifferences(backup, mesh)
+}
+
 // describeSettingDifferences returns a warning for each setting in which the restored mesh differs from
 // the one that made the backup.
 func describeSettingDifferences(backup, mesh metadata.Cluster) (warnings []string) {
