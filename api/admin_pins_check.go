@@ -50,7 +50,11 @@ func (s *server) checkImages(w http.ResponseWriter, r *http.Request) error {
 	checked := admin.CheckedImages{Unavailable: []admin.UnavailableImage{}}
 	for i, failure := range failures {
 		if failure != nil {
-			checked.Unavailable = append(checked.Unavailable, admin.UnavailableImage{Name: names[i].String(), Reason: toClientError(failure).Message})
+			checked.Unavailable = append(checked.Unavailable, admin.UnavailableImage{
+				Name:      names[i].String(),
+				Reason:    toClientError(failure).Message,
+				IsBlocked: oci.IsBlocked(failure),
+			})
 		}
 	}
 	return writeJSON(w, http.StatusOK, checked)

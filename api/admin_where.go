@@ -11,18 +11,39 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// getImageLocation handles GET /flotilla/v1/where?repo=&ref=&platform=&zone=. It reports which nodes
+// getImageLocation handles GET /flotilla/v1/where?repo=&ref=&platform=&zone=&recheck. It reports which nodes
 // hold the parts of an image, and the progress of missing parts.
 func (s *server) getImageLocation(w http.ResponseWriter, r *http.Request) error {
 	ref, platform, err := parseReferenceAndPlatform(r)
 	if err != nil {
 		return err
 	}
+	upstream, err := s.recheckTagIfAsked(w, r, ref)
+	if err != nil {
+		return err
+	}
+
 	found, err := s.locateImage(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone"))
 	if err != nil {
 		return err
 	}
+	found.Upstream = upstream
 	return writeJSON(w, http.StatusOK, found)
+}
+
+// recheckTagIfAsked checks a mirrored tag at its upstream if r has the parameter recheck, and otherwise returns the
+// zero value.
+func (s *server) recheckTagIfAsked(w http.ResponseWriter, r *http.Request, ref oci.Reference) (admin.UpstreamTag, error) {
+	repo := mux.Vars(r)["name"]
+	if !isSwitchOn(r, "recheck") || ref.Tag == "" || !s.isMirrored(repo) {
+		return admin.UpstreamTag{}, nil
+	}
+
+	d, warning, err := s.Mirror.RecheckTag(r.Context(), repo, ref.Tag)
+	if warning != "" {
+		addWarningHeader(w, warning)
+	}
+	return admin.UpstreamTag{Digest: d, IsStale: warning != ""}, err
 }
 
 // locateImage returns the nodes that hold an image, with the transfer progress of zone, or of all

@@ -77,6 +77,8 @@ type Mirror interface {
 	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
 	// manifest. If the upstream could not confirm a cached result, warning gives its age.
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
+	// RecheckTag is Manifest for a tag, but ignores the cached result of the last check, and is no pull.
+	RecheckTag(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
 	// Tags returns all tags of a mirrored repository in byte order, and Referrers all manifests
 	// whose subject is the given digest. If the upstream could not be asked, both return only local
 	// results and set warning.

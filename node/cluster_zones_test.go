@@ -272,6 +272,20 @@ func (m *zonedMesh) expectRecoveries(want uint32, nodes ...int) {
 	}
 }
 
+// isHealthyButForPastLoss reports whether the health is ok, or only the warning recovery-loss, which outlasts a
+// recovery by a week.
+func isHealthyButForPastLoss(s admin.Status) bool {
+	isHealthy := s.Health == "ok"
+	for _, w := range s.Warnings {
+		if w.Code == "recovery-loss" {
+			isHealthy = isHealthy || strings.HasSuffix(s.Health, w.Message)
+		} else if w.Severity == admin.SeverityCritical {
+			return false
+		}
+	}
+	return isHealthy
+}
+
 // awaitHealthy waits longer than await does. A node that has missed the gossip about a mended link learns of it only with
 // a full exchange, and each node starts one a minute.
 func (m *zonedMesh) awaitHealthy(nodes ...int) {
@@ -281,7 +295,7 @@ func (m *zonedMesh) awaitHealthy(nodes ...int) {
 		for ; ; time.Sleep(200 * time.Millisecond) {
 			m.refresh()
 			s := m.nodes[i].Status(m.t.Context())
-			if s.Health == "ok" && len(s.Members) == len(nodes) {
+			if isHealthyButForPastLoss(s) && len(s.Members) == len(nodes) {
 				break
 			}
 			if time.Now().After(deadline) {

@@ -248,7 +248,7 @@ func TestSiteReturnsToNewLeader(t *testing.T) {
 				c.pull(site, "app", "new", img) // being ready means having caught up
 				c.push(site, "app", "from-site", img)
 				c.await("status", func() error {
-					if s := c.nodes[site].Status(t.Context()); s.Health != "ok" || s.Leader != c.nodes[leader].id() {
+					if s := c.nodes[site].Status(t.Context()); !isHealthyButForPastLoss(s) || s.Leader != c.nodes[leader].id() {
 						return fmt.Errorf("health %q, leader %q", s.Health, s.Leader)
 					}
 					return nil

@@ -53,7 +53,7 @@ func TestCutOffZoneReturnsWithChanges(t *testing.T) {
 				for _, i := range b {
 					m.awaitWarningCode(i, health.RecoveryLoss, "1 change of images and 1 change of settings")
 					s := m.nodes[i].Status(t.Context())
-					if s.Health == "ok" || strings.Contains(strings.Join(s.Notes, ""), "in-a") {
+					if isHealthyButForPastLoss(s) || strings.Contains(strings.Join(s.Notes, ""), "in-a") {
 						t.Errorf("node %d has the health %q and the notes %q, want a problem that names no tag", i, s.Health, s.Notes)
 					}
 					expectTexts(t, "its record", m.readLossFile(i), "addBlock by operator", "push of app:in-a")
@@ -71,6 +71,9 @@ func TestCutOffZoneReturnsWithChanges(t *testing.T) {
 				m.expectRecoveries(1, 0, 1, 2, 3)
 				m.awaitHealthy(0, 1, 2, 3)
 				m.awaitWarningCode(a[0], health.RecoveryLoss)
+				if s := m.nodes[a[0]].Status(t.Context()); s.Health == "ok" || !s.IsMeshProblem {
+					t.Errorf("after the loss, the health is %q, want a problem of the mesh", s.Health)
+				}
 				m.do(0, http.StatusOK, http.MethodHead, "/v2/app/manifests/in-b", nil)
 				if !slices.ContainsFunc(a, func(i int) bool { _, err := os.Stat(m.blobFile(i, onlyInA.layer())); return err == nil }) {
 					t.Error("the layer of the lost push is gone, want it kept")
@@ -154,7 +157,7 @@ func TestOldSideExitsWithoutComparing(t *testing.T) {
 		_ = m.ended("the fence", m.startAndWait(m.cfgs[a]))
 		time.Sleep(time.Minute)
 		m.awaitWarningCode(b, health.RecoveryLoss, "n0", "without comparing")
-		if s := m.nodes[b].Status(t.Context()); s.Health == "ok" {
+		if s := m.nodes[b].Status(t.Context()); isHealthyButForPastLoss(s) {
 			t.Error("the health is ok beside a log that was not compared, want a problem")
 		}
 	})

@@ -97,7 +97,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	}
 	setMeshProblem(&s, bucket.DescribeHealth(s.Bucket))
 	setMeshProblem(&s, describeFailingRequests(warnings, s.Node.Name))
-	setMeshProblem(&s, describeUncountedFailures(warnings, !n.auth.Open()))
+	s.JudgeWarnings()
 	return statusReport{Status: s, warnings: notes}
 }
 

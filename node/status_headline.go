@@ -1,8 +1,6 @@
 package node
 
 import (
-	"slices"
-
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -36,19 +34,4 @@ func splitCausesOfLag(warnings []health.Warning, members []admin.MemberStatus) (
 		}
 	}
 	return causes, others
-}
-
-// describeUncountedFailures returns the value of Status.Health if the clients of a member fail in a way that no report
-// of failing requests shows, and otherwise "". Clocks matter only if clients need tokens.
-func describeUncountedFailures(warnings []health.Warning, needsTokens bool) string {
-	codes := []health.Code{health.CertificateExpiry, health.MemberSilent}
-	if needsTokens {
-		codes = append(codes, health.ClockSkew)
-	}
-	for _, w := range warnings {
-		if w.Severity == admin.SeverityCritical && slices.Contains(codes, health.Code(w.Code)) {
-			return w.Note
-		}
-	}
-	return ""
 }

@@ -106,10 +106,13 @@ func TestHeadlineOfClocksThatBreakLogins(t *testing.T) {
 		{-3 * time.Minute, 3 * time.Minute, true},
 	} {
 		s := admin.Status{Members: []admin.MemberStatus{{Name: "n1"}, {Name: "n2", ClockAhead: row.second}, {Name: "n3", ClockAhead: row.third}}}
-		warnings := health.Collect(t.Context(), s, nil, sources, nil)
-		hasHeadline := describeUncountedFailures(warnings, true) != ""
-		if hasHeadline != row.isCritical || describeUncountedFailures(warnings, false) != "" {
-			t.Errorf("%+v: %+v", row, warnings)
+		for _, w := range health.Collect(t.Context(), s, nil, sources, nil) {
+			s.Warnings = append(s.Warnings, w.Warning)
+		}
+		s.Health = "ok"
+		s.JudgeWarnings()
+		if (s.Health != "ok") != row.isCritical {
+			t.Errorf("%+v: the health is %q beside %+v", row, s.Health, s.Warnings)
 		}
 	}
 }

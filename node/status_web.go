@@ -90,6 +90,17 @@ func capitalizeUnlessName(line string, members []admin.MemberStatus) string {
 	return strings.ToUpper(line[:1]) + line[1:]
 }
 
+// toWebVerdict converts the verdict of s. It omits the text of a problem, which the page has among its notes.
+func toWebVerdict(s admin.Status) web.Verdict {
+	switch {
+	case s.Health != "ok":
+		return web.Verdict{Text: "not ok", Wrong: "the mesh is not healthy"}
+	case s.IsDegraded:
+		return web.Verdict{Text: s.DescribeHealth(), Wrong: "the mesh is degraded"}
+	}
+	return web.Verdict{Text: s.DescribeHealth()}
+}
+
 // toWebMesh converts a status for the web pages, which use the glossary's terms instead of the
 // API's.
 func toWebMesh(s statusReport) web.Mesh {
@@ -101,6 +112,14 @@ func toWebMesh(s statusReport) web.Mesh {
 		s.warnings = slices.DeleteFunc(s.warnings, func(w health.Warning) bool { return outage.Covers(w.Warning) })
 	}
 	m.Notes = webWarnings(s)
+
+	// Some problems, such as blobs that cannot be counted, have no warning that would tell them.
+	verdict := toWebVerdict(s.Status)
+	if s.Health != "ok" && m.Worst() == "" {
+		problem := web.Note{Text: capitalizeUnlessName(s.Health, s.Members), Wrong: verdict.Wrong}
+		m.Notes = slices.Insert(m.Notes, 0, problem)
+	}
+	m.Verdict = verdict
 
 	if s.Running != nil {
 		m.Running = s.Running.String()

@@ -65,7 +65,8 @@ func TestNotesOfPages(t *testing.T) {
 
 func TestOverviewLeadsWithTheWorstProblem(t *testing.T) {
 	t.Parallel()
-	var report statusReport
+	healthy := admin.Status{Health: "ok"}
+	report := statusReport{Status: healthy}
 	for _, code := range []health.Code{health.BlobsShort, health.Quotas, health.MembersDown, health.BlobsLost} {
 		worse := health.New(code, "text")
 		report.warnings = append(report.warnings, worse)
@@ -74,7 +75,7 @@ func TestOverviewLeadsWithTheWorstProblem(t *testing.T) {
 		}
 	}
 	for _, kind := range health.Kinds {
-		headline := toWebMesh(statusReport{warnings: []health.Warning{health.New(kind.Code, "text")}}).Worst()
+		headline := toWebMesh(statusReport{Status: healthy, warnings: []health.Warning{health.New(kind.Code, "text")}}).Worst()
 		if (headline == "") != (kind.Severity == admin.SeverityInfo) {
 			t.Errorf("%s has the severity %s, and the headline %q", kind.Code, kind.Severity, headline)
 		}

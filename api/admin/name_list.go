@@ -43,6 +43,8 @@ type CheckedImages struct {
 type UnavailableImage struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason"`
+	// IsBlocked tells that the image is withdrawn on purpose, and not absent.
+	IsBlocked bool `json:"blocked,omitempty"`
 }
 
 // ImageName is a line of a NameList. It has a tag, a digest or both.

@@ -32,6 +32,8 @@ type Status struct {
 	// IsMeshProblem tells that Health is about the mesh, such as lost blobs, or about failing requests, whose cause may be
 	// anywhere. Otherwise it is about the responding node.
 	IsMeshProblem bool `json:"meshProblem,omitempty"`
+	// IsDegraded tells that Health is "ok", but that members are down or blobs have less redundancy than they should.
+	IsDegraded bool `json:"degraded,omitempty"`
 	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
 	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`
 	// BrokenLinks lists the pairs of members that are up but cannot connect, sorted by zones and

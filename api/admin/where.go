@@ -35,6 +35,16 @@ type Whereabouts struct {
 	// Unconfirmed says why the upstream of a mirrored image may have parts that are not listed, such as
 	// signatures or a newer image. It is set only if the request names a zone that holds the listed parts.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
+	// Upstream is set for a mirrored tag if the request has the parameter recheck.
+	Upstream UpstreamTag `json:"upstream,omitzero"`
+}
+
+// UpstreamTag is the result of checking a mirrored tag at its upstream.
+type UpstreamTag struct {
+	// Digest is the image that a pull gets now. The mesh's own tag moves there once the image has been copied.
+	Digest digest.Digest `json:"digest"`
+	// IsStale tells that the upstream did not answer in time, so that Digest is the last known one.
+	IsStale bool `json:"stale,omitempty"`
 }
 
 // ImagePart is one manifest or blob of an image.

@@ -274,10 +274,15 @@ func (a *Authority) TokenServerWarnings() []string {
 	case s.tokenServer.verifier == nil:
 		return []string{unreadableTokenServerWarning}
 	}
+
+	var warnings []string
 	if warning := s.tokenServer.certExpiryWarning(a.now()); warning != "" {
-		return []string{warning}
+		warnings = append(warnings, warning)
 	}
-	return nil
+	if public := s.tokenServer.findPublicCAs(a.now()); len(public) > 0 {
+		warnings = append(warnings, describePublicCA(public[0]))
+	}
+	return warnings
 }
 
 // certExpiryWarning returns a warning if all root certificates expire soon, and otherwise "".

@@ -135,6 +135,14 @@ func (c *Client) Where(ctx context.Context, q ImageQuery) (admin.Whereabouts, er
 	return callJSON[admin.Whereabouts](ctx, c, request{method: http.MethodGet, path: wherePath, query: q.values(), tokenOptional: true})
 }
 
+// RecheckWhere is Where, but first checks a mirrored tag at its upstream.
+func (c *Client) RecheckWhere(ctx context.Context, q ImageQuery) (admin.Whereabouts, error) {
+	query := q.values()
+	query.Set("recheck", "true")
+	req := request{method: http.MethodGet, path: wherePath, query: query, tokenOptional: true}
+	return callJSON[admin.Whereabouts](ctx, c, req)
+}
+
 // Prefetch makes a zone start to download what it lacks of an image, and may be repeated.
 // Nodes forget the request when they restart; a pin is permanent.
 func (c *Client) Prefetch(ctx context.Context, q ImageQuery) error {

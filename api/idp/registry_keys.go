@@ -47,16 +47,16 @@ func ParseRootCerts(text []byte) (RootCerts, error) {
 // Certificates returns the certificates in their original order. Callers must not modify the result.
 func (r RootCerts) Certificates() []*x509.Certificate { return r.certs }
 
-// FindAuthorityUnder returns a certificate authority of r that pool has too or vouches for, or nil.
-// Everyone who gets a certificate from that authority can sign tokens.
-func (r RootCerts) FindAuthorityUnder(pool *x509.CertPool, now time.Time) *x509.Certificate {
+// FindAuthoritiesUnder returns the certificate authorities of r that pool has too or vouches for.
+// Everyone who gets a certificate from such an authority can sign tokens.
+func (r RootCerts) FindAuthoritiesUnder(pool *x509.CertPool, now time.Time) (found []*x509.Certificate) {
 	opts := x509.VerifyOptions{Roots: pool, Intermediates: newPool(r.certs), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
 	for _, cert := range r.certs {
 		if _, err := cert.Verify(opts); err == nil && cert.IsCA {
-			return cert
+			found = append(found, cert)
 		}
 	}
-	return nil
+	return found
 }
 
 // verifyChain checks that chain leads from its first certificate to one of the roots in r. It returns the

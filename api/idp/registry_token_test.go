@@ -57,10 +57,10 @@ func newEd25519Root(t testing.TB, key ed25519.PrivateKey, isCA bool) RootCerts {
 func TestFindsAuthorityOfTheSystem(t *testing.T) {
 	key, now := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), time.Unix(1e9, 0)
 	authority, leaf := newEd25519Root(t, key, true), newEd25519Root(t, key, false)
-	if authority.FindAuthorityUnder(newPool(authority.certs), now) == nil {
+	if authority.FindAuthoritiesUnder(newPool(authority.certs), now) == nil {
 		t.Error("an authority of the pool is not found")
 	}
-	if authority.FindAuthorityUnder(newPool(nil), now) != nil || leaf.FindAuthorityUnder(newPool(leaf.certs), now) != nil {
+	if authority.FindAuthoritiesUnder(newPool(nil), now) != nil || leaf.FindAuthoritiesUnder(newPool(leaf.certs), now) != nil {
 		t.Error("a private authority, or a certificate that cannot issue others, is found")
 	}
 }

@@ -36,6 +36,8 @@ type lookupRequest struct {
 
 	// ChecksBlock turns an access check into the question whether an upstream mesh has blocked the manifest.
 	ChecksBlock bool `json:"checksBlock,omitempty"`
+	// IsRecheck makes the coordinator ask the upstream for a tag although its last answer has not expired.
+	IsRecheck bool `json:"recheck,omitempty"`
 
 	List string `json:"list,omitempty"` // listTags, or listReferrers for the referrers of Reference
 	// Listed is set if the mesh has its own list to fall back on, so that the coordinator need not
@@ -274,7 +276,7 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if last.ttl > o.m.Pause && o.m.mayBeRecalled(o.u, q.Repo, last.digest) {
 		last.ttl = o.m.Pause
 	}
-	if left := last.ttl - time.Since(last.at); left > 0 && o.m.canServeManifest(q.Repo, last.digest) {
+	if left := last.ttl - time.Since(last.at); left > 0 && !q.IsRecheck && o.m.canServeManifest(q.Repo, last.digest) {
 		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
 	refresh := func(ctx context.Context) (lookupResult, error) {

@@ -53,6 +53,7 @@
 //	tag_move.go           a synced or pinned tag moves only when its new image is complete
 //	tag_cached.go         a cached tag moves once its new image has been pulled
 //	tag_recalled.go       a tag that a recall returns to an earlier image
+//	tag_recheck.go        checks a tag at its upstream now, for a command that waits for it
 //	tag_attachment.go     signature tags that the mesh lacks while the upstream fails
 //	tag_platforms.go      which platforms of an index are complete
 //	syncs.go              the admin API of syncs, which package syncs implements

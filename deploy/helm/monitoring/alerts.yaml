@@ -84,7 +84,7 @@ groups:
       - alert: FlotillaCriticalWarning
         expr: |
           max by (job, code) (max_over_time(
-            flotilla_warnings{severity="critical", code!~"blobs-lost|blobs-unavailable|disk-full|no-quorum|isolated|bucket-failing"}[2m])) > 0
+            flotilla_warnings{severity="critical", code!~"blobs-lost|blobs-unavailable|disk-full|no-quorum|isolated|bucket-failing|blocked-running"}[2m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -119,8 +119,10 @@ query_status() { { manage status --json || true; } | jq -er "$1"; }
 status_is() { query_status "$1" >/dev/null || { manage status && return 1; }; }
 
 # await_healthy NODES: waits until exactly so many members are up, the votes have settled, and every blob has all its copies.
+# The warning recovery-loss, which outlasts a recovery by a week, does not count.
 await_healthy() {
-  eventually "$timeout" status_is ".health == \"ok\" and (.members | length == $1 and all(.state == \"up\" and .standing == \"in\"))
+  local healthy='.health == "ok" or ([.health] - [.warnings[]? | select(.code == "recovery-loss") | .message, "\(.node): \(.message)"] == [])'
+  eventually "$timeout" status_is "($healthy) and (.members | length == $1 and all(.state == \"up\" and .standing == \"in\"))
     and .votes.voters >= ([$1, 3] | min | if . == 2 then 1 else . end) and (.votesMoving | not)
     and (.copies | .short == 0 and .lost == 0 and .unavailable == null and .unknown == null)"
 }

@@ -176,6 +176,7 @@
 //	steps_saves_test.go       savers that end, stall, die and compete; a clone; the take-over of the bucket
 //	steps_moves_test.go       copies of the bucket, and moves to them
 //	claims_test.go            how any claim is checked
+//	verdict_test.go           what the health of a status claims
 //	promise_survival_test.go  promise 1
 //	promise_centre_test.go    promise 2 at the centre and in its zones
 //	promise_sites_test.go     promise 2 at the shop and the ship

@@ -304,7 +304,7 @@ func (w *world) checkLossFollowedUp(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
-	if status.Health == "ok" || !status.Bucket.IsSaveDue {
+	if claimsService(status) || !status.Bucket.IsSaveDue {
 		return &violation{claimUnreadable, fmt.Errorf("after the loss of an object, the health is %q, and a save is due: %t", status.Health, status.Bucket.IsSaveDue)}
 	}
 	return nil
@@ -322,7 +322,7 @@ func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirme
 	isProvenLost := isDestroyed && !w.bucket.endsEarly(c.image.topLayer().Digest) // a short body proves nothing
 	at := slices.IndexFunc(broken.Images, func(b admin.BrokenImage) bool { return c.name == name{b.Repository, b.Tag} })
 	switch {
-	case status.Health == "ok":
+	case claimsService(status):
 		return errors.New("the status is ok")
 	case at < 0:
 		return errors.New("broken does not list it")

@@ -18,7 +18,7 @@ func (w *world) checkStatus(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
 	return w.verify(ctx, check{claim: claimHealthy, at: m, read: func(inventory) (targets []target, _ error) {
 		status, err := m.admin.Status(ctx)
-		if err != nil || status.Health != "ok" {
+		if err != nil || !claimsService(status) {
 			return nil, err
 		}
 		if m == w.ship {

@@ -78,10 +78,13 @@ func (w *world) checkFullHealth(ctx context.Context, m *machine) error {
 	if err != nil {
 		return err
 	}
+	if err := checkOneVerdict(status); err != nil {
+		return err
+	}
 	// No repair brings back the parts of an image that a user has deleted.
 	hasDeletedParts := slices.ContainsFunc(status.Warnings, func(w admin.Warning) bool { return w.Code == "images-broken" })
 	c := status.Copies
-	if (status.Health != "ok" && !hasDeletedParts) || c.Unknown != "" || c.Short+c.OneDomain+c.Lost+c.Unavailable > 0 {
+	if (!claimsService(status) && !hasDeletedParts) || c.Unknown != "" || c.Short+c.OneDomain+c.Lost+c.Unavailable > 0 {
 		return fmt.Errorf("%s is %q, with the copies %+v and the notes %q", m.Name, status.Health, c, status.Notes)
 	}
 	if isSite(m.Name) {

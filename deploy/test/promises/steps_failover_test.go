@@ -241,7 +241,7 @@ func checkLossWarning(ctx context.Context, machines []*machine) error {
 			return err
 		}
 		warns := slices.ContainsFunc(status.Warnings, func(w admin.Warning) bool { return w.Code == "recovery-loss" })
-		if !warns || status.Health == "ok" {
+		if !warns || claimsService(status) {
 			return fmt.Errorf("%s has the health %q and the notes %q, want the warning recovery-loss", m.Name, status.Health, status.Notes)
 		}
 	}

@@ -55,7 +55,7 @@ func checkPushesReported(ctx context.Context, m *machine, areFailing bool) error
 		return err
 	}
 	isExported := strings.Contains(string(metrics), `flotilla_warnings{code="pushes-failing",severity="critical"} 1`)
-	if (status.Health != "ok") != areFailing || isExported != areFailing {
+	if claimsService(status) == areFailing || isExported != areFailing {
 		return fmt.Errorf("pushes fail: %v; but the health is %q, and the metrics warn: %v", areFailing, status.Health, isExported)
 	}
 	return nil

@@ -93,6 +93,7 @@ func TestDrainAndRemove(t *testing.T) {
 	if out, _ := d.run(0, "status"); !strings.Contains(out, "node3") { // the mesh may be between two leaders
 		t.Errorf("node3 was removed without --yes:\n%s", out)
 	}
+	d.want(t, 0, `"preview"`, 0, "remove", "node3", "--dry-run", "--yes", "--json")
 	d.want(t, 0, "node3 was removed", 0, "remove", "node3", "--yes")
 	d.until(t, "node3 stopped: this node was removed")
 	d.want(t, 1, "no member named node3", 0, "remove", "node3", "--yes")

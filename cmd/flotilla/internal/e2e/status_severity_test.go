@@ -17,21 +17,28 @@ func TestStatusFailsOnSeverity(t *testing.T) {
 	t.Parallel()
 	advice := admin.Warning{Code: "mesh-of-two", Severity: admin.SeverityInfo}
 	ownProblem := admin.Warning{Code: "disk-low", Severity: admin.SeverityWarning, Node: "a"}
-	loss := admin.Warning{Code: "recovery-loss", Severity: admin.SeverityCritical, Node: "b"}
+	loss := admin.Warning{Code: "recovery-loss", Severity: admin.SeverityCritical, Node: "b", Message: "lost"}
+	ownLoss := admin.Warning{Code: "recovery-loss", Severity: admin.SeverityCritical, Node: "a", Message: "lost"}
+	down := admin.Warning{Code: "members-down", Severity: admin.SeverityWarning}
 	for _, row := range []struct {
 		flags    string
 		warnings []admin.Warning
 		says     string
 		fails    bool
 	}{
-		{"", []admin.Warning{loss, loss}, "health   needs attention (critical: recovery-loss)\n", false},
-		{"--json", []admin.Warning{loss}, `"health":"ok"`, false},
-		{"--fail-on critical", []admin.Warning{advice, loss}, "critical or higher: recovery-loss", true},
+		{"", []admin.Warning{loss, loss}, "health   b: lost\n", true},
+		{"--json", []admin.Warning{loss}, `"health":"b: lost"`, true},
+		{"--node-only", []admin.Warning{ownLoss, loss}, "health   lost\n", false},
+		{"", []admin.Warning{down}, "health   ok, but degraded\n", false},
+		{"--json", []admin.Warning{down}, `"health":"ok"`, false},
+		{"--json", []admin.Warning{down}, `"degraded":true`, false},
+		{"--fail-on critical", []admin.Warning{advice, loss}, "the mesh is not healthy: b: lost", true},
+		{"--fail-on critical --node-only", []admin.Warning{ownLoss}, "critical or higher: recovery-loss", true},
 		{"--fail-on critical", []admin.Warning{advice, ownProblem}, "health   ok\n", false},
-		{"--fail-on warning --json", []admin.Warning{advice, ownProblem, loss}, "disk-low, recovery-loss", true},
+		{"--fail-on warning --json", []admin.Warning{advice, ownProblem, down}, "disk-low, members-down", true},
 		{"--fail-on warning", []admin.Warning{advice}, "health   ok\n", false},
 		{"--fail-on info", []admin.Warning{advice}, "mesh-of-two", true},
-		{"--fail-on info --node-only", []admin.Warning{advice, loss}, "needs attention", false},
+		{"--fail-on info --node-only", []admin.Warning{advice, loss}, "health   b: lost\n", false},
 		{"--fail-on warning --node-only", []admin.Warning{ownProblem}, "higher: disk-low", true},
 		{"--fail-on error", nil, "must be critical, warning or info", true},
 		{"--fail-on=", nil, "must be critical, warning or info", true},

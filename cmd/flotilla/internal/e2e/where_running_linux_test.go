@@ -51,7 +51,10 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 
 	c.ok("block add " + nameVersion("pos/till", "v1") + " --reason bad")
 	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*STILL RUNNING AT.*shop-2`)
-	c.expect(commands.ExitFailed, "status --fail-on warning", "health needs attention", "blocked-running", "A blocked image still runs at shop-2")
+	c.expect(commands.ExitFailed, "status", "health .*blocked", "A blocked image still runs at shop-2")
+	c.expect(commands.ExitFailed, "status --json", `"health": ?"[^"]*blocked`, "blocked-running")
+	c.ok("status --node-only")
+	c.wantOnPage("/", "Health: not ok")
 	c.ok("edge list", "running images that are blocked: 1")
 	c.ok("edge show shop-2", "blocked but running: sha256:")
 	site.expect(commands.ExitFailed, "machines", `BLOCKED DIGEST`, "1 running image is blocked")

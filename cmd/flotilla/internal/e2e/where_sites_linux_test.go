@@ -196,7 +196,6 @@ func TestWhereWaitsForATagToNameADigest(t *testing.T) {
 	repo := spellAsFolder(upstream.addr) + "/pos/till"
 	c.startSite("shop-1", "**")
 	c.ok("pin add --site shop-* --repo " + repo + "/** --tag stable")
-	upstream.push("pos/till", "v2", "stable")
 	_, sum, _ := strings.Cut(nameVersion("pos/till", "v2"), "@")
 	results := make(chan outcome, 2)
 	for _, place := range []string{" --site shop-*", " --zone default"} {
@@ -206,6 +205,7 @@ func TestWhereWaitsForATagToNameADigest(t *testing.T) {
 		}()
 		c.expect(commands.ExitFailed, "where --wait 1s "+repo+":stable@"+sum+place, "after 1s: it points to sha256:")
 	}
+	upstream.push("pos/till", "v2", "stable")
 	c.ok("sync run " + upstream.addr + "/pos/till")
 	for range cap(results) {
 		if got := <-results; got.code != 0 || !strings.Contains(got.stdout, sum) {

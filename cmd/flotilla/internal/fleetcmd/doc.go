@@ -10,8 +10,9 @@
 //	where.go            where
 //	where_wait.go       where --zone, --wait and --fetch
 //	where_sites.go      where --site
-//	where_tag.go        where --wait with NAME:TAG@DIGEST
+//	where_tag.go        where --wait with a mirrored tag, or with NAME:TAG@DIGEST
 //	pins.go             pin
+//	pins_replace.go     refuses a list that replaces images with absent ones
 //	pins_sites.go       pin --site
 //	edge.go             edge add, token, set, remove and resume
 //	edge_file.go        --file, which writes a token as a site's machine file

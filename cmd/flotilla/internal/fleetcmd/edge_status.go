@@ -27,15 +27,29 @@ Run the command at the site; it works while the centre cannot be reached.
 At an air-gapped site, it checks the images of the imported bundles.
 
 The exit code is 0 if the site is complete, staged, copying, or waiting for its window
-or budget, and 1 in any other state. A pinned tag that cannot be pulled, such as one whose
-image is blocked, has a line "no image" in any state, and is a warning of flotilla status.`,
+or budget. It is 1 in any other state, and while a pinned tag cannot be pulled, such as
+one whose image is blocked.`,
 	}
-	return frame.ReportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, func(s admin.EdgeStatus) error {
-		if s.State == admin.EdgeComplete || s.State == admin.EdgeStaged || s.State == admin.EdgeCopying || s.State == admin.EdgeWaiting {
+	return frame.ReportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, checkEdgeStatus)
+}
+
+// checkEdgeStatus returns an error if the site needs an operator.
+func checkEdgeStatus(s admin.EdgeStatus) error {
+	switch s.State {
+	case admin.EdgeComplete, admin.EdgeStaged, admin.EdgeCopying, admin.EdgeWaiting:
+		if s.WithoutImage.Count == 0 {
 			return nil
 		}
-		return fmt.Errorf("the site is %s", s.State)
-	})
+	}
+	return fmt.Errorf("the site is %s", describeEdgeState(s))
+}
+
+// describeEdgeState returns the state of the site, and what it leaves unsaid.
+func describeEdgeState(s admin.EdgeStatus) string {
+	if s.WithoutImage.Count == 0 {
+		return s.State
+	}
+	return s.State + ", but " + cli.Pluralize(s.WithoutImage.Count, "pinned tag") + " cannot be pulled"
 }
 
 func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
@@ -47,7 +61,7 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	}
 	row("site", s.Name)
 	row("centre", s.Centre)
-	row("state", strings.TrimSuffix(s.State+": "+cmp.Or(s.Problem, s.Report.Delta.String()), ": "))
+	row("state", strings.TrimSuffix(describeEdgeState(s)+": "+cmp.Or(s.Problem, s.Report.Delta.String()), ": "))
 	for _, tag := range s.WithoutImage.Tags {
 		row("no image", tag.Name+" cannot be pulled, because "+tag.Why)
 	}

@@ -177,12 +177,21 @@ func requireListedImages(c *cobra.Command, mesh *client.Client, names admin.Name
 	}
 
 	checked, err := mesh.CheckImages(c.Context(), names)
-	if err != nil || len(checked.Unavailable) == 0 {
+	if err != nil {
 		return err
 	}
+	return refuseUnavailableImages(c, checked.Unavailable)
+}
 
-	for _, image := range checked.Unavailable {
+// refuseUnavailableImages names the images and returns an error, unless there are none.
+func refuseUnavailableImages(c *cobra.Command, images []admin.UnavailableImage) error {
+	if len(images) == 0 {
+		return nil
+	}
+
+	for _, image := range images {
 		fmt.Fprintf(c.ErrOrStderr(), "%s: %s\n", image.Name, image.Reason)
 	}
-	return fmt.Errorf("the pin was not saved, because the mesh cannot serve %s of the list; to pin the rest, omit --strict", cli.Pluralize(len(checked.Unavailable), "image"))
+	return fmt.Errorf("the pin was not saved, because the mesh cannot serve %s of the list; to pin the rest, use --strict=false",
+		cli.Pluralize(len(images), "image"))
 }

@@ -38,8 +38,8 @@ between push and rollout. --fetch copies the image to the zone now. To copy ever
 push and keep it there, use flotilla pin. Blobs that the zone has offloaded to the bucket
 count as stored while the bucket can be read; --fetch copies them to the disks.
 
-With --wait and without --fetch, NAME:TAG@DIGEST first waits until the tag points to that
-digest. Use it for a mirrored tag, which moves here later than in its upstream.
+--wait first checks a mirrored tag at its upstream, and waits for the image that a pull
+gets. Without --fetch, NAME:TAG@DIGEST first waits until the tag points to that digest.
 
 Anyone who may pull the image may use this command, with an account (see flotilla
 login) or with the mesh's secret.

@@ -69,9 +69,6 @@ func (a *siteWait) requiredSites(total int) int {
 
 // run implements where --site. It prints the last response even if too few sites serve the image.
 func (a *siteWait) run(c *cobra.Command, r *cli.Remote, image frame.ImageName, wait time.Duration, asJSON bool) error {
-	if wait > 0 && image.Ref.Tag != "" && frame.IsUpstreamName(c.Context(), r, image.Repo) {
-		cli.Warnf(c, "a mirrored tag may still name its previous image here; to wait for a new one, write %s@DIGEST", image)
-	}
 	found, err := a.waitForImage(c.Context(), r, image, wait)
 	if found.Sites == 0 {
 		return frame.ExplainMissingTag(c.Context(), r, err, image)

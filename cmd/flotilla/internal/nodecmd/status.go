@@ -30,10 +30,10 @@ The command fails (exit code 1) unless the health is ok, which means:
   - enough members are up to acknowledge a push;
   - every blob has a copy on a member that is up, and no tagged image lacks a deleted part;
   - on no member do most pulls or pushes fail;
-  - every member that is up responds, and has no expired certificate and no clock skew
-    that breaks logins;
-  - every member can use the bucket, if the mesh has one.
-With --fail-on, warnings make the command fail too.
+  - the members that are up reach each other, and the bucket if the mesh has one;
+  - no warning is critical, such as recovery-loss or blocked-running.
+"ok, but degraded" means that members are down, or that blobs lack copies. The exit
+code is then 0, and the JSON has "health": "ok" and "degraded": true.
 
 PLACEMENT WEIGHT sets a node's share of the blobs (--weight). FEATURE LEVEL is the newest
 metadata format that a node supports; a new feature needs it on all nodes. PEER ADDRESS
@@ -50,6 +50,10 @@ the zone is behind.`,
 			if err != nil {
 				return err
 			}
+
+			// A node of 0.10.0 leaves its warnings out of the verdict.
+			s.JudgeWarnings()
+
 			if !asJSON && !cli.IsOutputDiscarded(c) {
 				cli.PrintTarget(c)
 			}
@@ -117,19 +121,8 @@ func checkWarnings(s admin.Status, failOn string, nodeOnly bool) error {
 	return nil
 }
 
-// formatHealth returns the headline of s. Scripts depend on the health "ok", but people must not overlook a critical warning for it.
-func formatHealth(s admin.Status) string {
-	if codes := listWarningCodes(s.Warnings, admin.SeverityCritical); s.Health == "ok" && len(codes) > 0 {
-		return "needs attention (critical: " + strings.Join(codes, ", ") + ")"
-	}
-	if s.Health == "ok" && runsBlockedImage(s) {
-		return "needs attention (a blocked image still runs)"
-	}
-	return s.Health
-}
-
 func runsBlockedImage(s admin.Status) bool {
-	return slices.Contains(listWarningCodes(s.Warnings, admin.SeverityInfo), "blocked-running")
+	return slices.ContainsFunc(s.Warnings, func(w admin.Warning) bool { return w.Code == "blocked-running" })
 }
 
 // printWarnings prints the lines under "health". An outage comes first, with its effects indented below its cause.
@@ -169,7 +162,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	if mesh == "" {
 		mesh = "none yet"
 	}
-	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, formatHealth(s))
+	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, s.DescribeHealth())
 	printWarnings(out, s)
 	for _, m := range s.Members {
 		if m.Failing != nil {

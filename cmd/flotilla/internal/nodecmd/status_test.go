@@ -48,13 +48,14 @@ func TestPrintStatus(t *testing.T) {
 			{From: "z", To: "y", Push: 100 << 20},
 		},
 	}
+	s.JudgeWarnings()
 	var out strings.Builder
 	if err := printStatus(&out, s); err != nil {
 		t.Fatal(err)
 	}
 	want := `mesh     mesh
 node     a (1), zone z, flotilla v1
-health   ok
+health   ok, but degraded
          c is down (1 of 4 members is down)
            2 blobs are under-replicated
          next step: start or reconnect c; if a member will not return, remove it with flotilla remove
