@@ -9,7 +9,7 @@
 # After "flotilla drain", stop the service of that node, or compose restarts it again and again.
 #
 # To run one node on each of several machines, set the host names in the same way, and publish 5001/tcp and 5002/tcp+udp. Set
-# FLOTILLA_ADVERTISE to the address of each machine, because a node would otherwise announce that of its container.
+# FLOTILLA_ADVERTISE to the address of each machine, because a node would otherwise announce that of its container. Remove FLOTILLA_OPEN.
 
 x-node: &node
   image: flotilla
@@ -18,6 +18,8 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   environment: &environment
     FLOTILLA_EXPECT: node1,node2,node3
+    # Clients of a published port are not on the container's loopback. Add an account before you publish a port on another address.
+    FLOTILLA_OPEN: "true"
     FLOTILLA_SECRET_FILE: /run/secrets/mesh
   secrets: [mesh]
   healthcheck:

@@ -8,6 +8,11 @@ name: ""
 # k3s, rke2 or openshift; see "Platforms" in docs/reference/helm-chart.md. The first two are detected from the cluster's version.
 platform: ""
 
+# A new release must say who may use the mesh: with accounts or another login below, with policy.anonymous, or here.
+# While the mesh has no account, true lets everyone who reaches it push, pull and delete, and false admits only anonymous pulls and
+# "kubectl port-forward". null leaves the mesh as it is.
+open: null
+
 # The sections of the configuration document (docs/reference/configuration.md). A section that is set replaces what the mesh has, including
 # what was added with commands. A section that is null is left alone.
 admin: # with passwordFrom, the first entry of accounts

@@ -94,6 +94,8 @@ func (n *Node) start(flags []string) error {
 	defer log.Close()
 	args := append([]string{"--net=/run/netns/" + n.namespace(), n.binary, "serve"}, flags...)
 	p := &process{cmd: exec.Command("nsenter", args...), over: make(chan struct{})}
+	// The clients are in another namespace, and have no accounts. Unlike the flag, the variable does not stop an older release.
+	p.cmd.Env = append(os.Environ(), "FLOTILLA_OPEN=true")
 	p.cmd.Stdout = log
 	p.cmd.Stderr = log
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a Ctrl-C is for us alone

@@ -18,9 +18,10 @@ would need a section that they leave to commands.
   {{- $sections = omit $sections "upstreams" "syncs" "pins" -}}
 {{- end -}}
 {{- if kindIs "map" .Values.policy -}}
-  {{- $_ := set $sections "rules" list -}}
   {{- range $name, $value := .Values.policy }}{{ $_ := set $sections $name $value }}{{ end -}}
+  {{- include "flotilla.completePolicy" $sections -}}
 {{- end -}}
+{{- include "flotilla.addOpen" (list . $sections) -}}
 {{- with (.Values.admin).passwordFrom -}}
   {{- $admin := dict "name" ($.Values.admin.name | default "admin") "admin" true "passwordFrom" . -}}
   {{- $_ := set $sections "accounts" (prepend ($sections.accounts | default list) $admin) -}}
@@ -29,6 +30,7 @@ would need a section that they leave to commands.
 {{- include "flotilla.addScanRules" $sections -}}
 {{- include "flotilla.addUpstreamDefaults" (list . $sections) -}}
 {{- include "flotilla.checkAccounts" (list . $sections) -}}
+{{- include "flotilla.checkAccessIsStated" (list . $sections) -}}
 
 {{- range $upstream := $sections.upstreams -}}
   {{- if eq $upstream.host ($.Values.name | default "") -}}
@@ -68,11 +70,59 @@ would need a section that they leave to commands.
 {{ dict "sections" $sections "files" $files | toJson }}
 {{- end -}}
 
+{{- /* Adds the keys of the access policy that SECTIONS lacks. The nodes keep an omitted key, so a removed value would stay in effect. */ -}}
+{{- define "flotilla.completePolicy" -}}
+{{- range $name, $empty := dict "rules" list "addUpRules" false "anonymous" (dict "pull" list) "immutable" list "limits" dict -}}
+  {{- if not (get $ $name) }}{{ $_ := set $ $name $empty }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Adds the value "open" to the settings in SECTIONS, from (list . SECTIONS). */ -}}
+{{- define "flotilla.addOpen" -}}
+{{- $open := (first .).Values.open -}}
+{{- $sections := last . -}}
+{{- if kindIs "bool" $open -}}
+  {{- $settings := $sections.settings | default dict -}}
+  {{- if hasKey $settings "open" }}{{ fail "open and settings.open are the same setting: remove one of them" }}{{ end -}}
+  {{- $_ := set $sections "settings" (set $settings "open" $open) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* "true" if SECTIONS has an account or another way to log in, else "". */ -}}
+{{- define "flotilla.hasLogins" -}}
+{{- if or .accounts .robots .login .trust .tokenServer }}true{{ end -}}
+{{- end -}}
+
+{{- /* "true" if SECTIONS leaves clients without a login at most the anonymous pulls, else "". */ -}}
+{{- define "flotilla.isClosed" -}}
+{{- $open := (.settings).open -}}
+{{- $refusesOthers := kindIs "bool" $open | ternary (not $open) (.anonymous).pull -}}
+{{- if or (include "flotilla.hasLogins" .) $refusesOthers }}true{{ end -}}
+{{- end -}}
+
+{{- /*
+Fails the installation of a mesh that no client could use, from (list . SECTIONS). An upgrade passes, because its mesh keeps the access
+that it has. So do a release that joins a mesh, and one that restores a backup with its accounts.
+*/ -}}
+{{- define "flotilla.checkAccessIsStated" -}}
+{{- $values := (first .).Values -}}
+{{- $sections := last . -}}
+{{- $isNewMesh := and (first .).Release.IsInstall (not $values.join) (not (include "flotilla.restoresAll" (first .))) -}}
+{{- $isInEnv := pick ($values.env | default dict) "FLOTILLA_OPEN" "FLOTILLA_HTPASSWD" "FLOTILLA_TLS_CLIENT_CA" "FLOTILLA_APPLY" -}}
+{{- if and $isNewMesh (not (or (include "flotilla.isClosed" $sections) ($sections.settings).open $isInEnv)) -}}
+  {{- fail (print "the values do not say who may use the mesh: set admin.passwordFrom to a Kubernetes secret with the key \"password\"; "
+    "or, for a mirror or a site, list the repositories that anyone may pull in policy.anonymous.pull; "
+    "or set open=true, which lets everyone who reaches the mesh push, pull and delete. "
+    "If you add accounts with commands, set open=false") -}}
+{{- end -}}
+{{- end -}}
+
 {{- /* Adds the robot "machines" and its rule to SECTIONS, from (list . SECTIONS). */ -}}
 {{- define "flotilla.addMachinesAccess" -}}
 {{- $root := first . -}}
 {{- $sections := last . -}}
 {{- $isChosen := kindIs "bool" ($root.Values.machines).login -}}
+{{- $needsLogin := or $sections.accounts $sections.login $sections.tokenServer (not (dig "open" true ($sections.settings | default dict))) -}}
 {{- if include "flotilla.machinesLogin" $root -}}
   {{- if hasKey $sections "robots" -}}
     {{- if and $root.Values.join (not ($root.Values.machines).secretFrom) -}}
@@ -93,8 +143,8 @@ would need a section that they leave to commands.
       {{- $_ := set $sections "rules" (prepend $sections.rules $rule) -}}
     {{- end -}}
   {{- end -}}
-{{- else if and (include "flotilla.machinesEnabled" $root) (or $sections.accounts $sections.login $sections.tokenServer) (not $isChosen) (not ($sections.anonymous).pull) -}}
-  {{- fail "with accounts, login or tokenServer, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
+{{- else if and (include "flotilla.machinesEnabled" $root) $needsLogin (not $isChosen) (not ($sections.anonymous).pull) -}}
+  {{- fail "with accounts, login, tokenServer or open=false, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
 {{- end -}}
 {{- end -}}
 

@@ -124,6 +124,7 @@ The sources of the volume with a site's files, or "" without any. The token is o
   "FLOTILLA_CAPACITY" .Values.persistence.capacity
   "FLOTILLA_MIN_FREE" (include "flotilla.minFree" .)
   "FLOTILLA_FEATURE_LEVEL" .Values.featureLevel
+  "FLOTILLA_OPEN" .Values.open
   "FLOTILLA_REGISTRY_NAME" .Values.name
   "FLOTILLA_RECOVER" (include "flotilla.recoveryRequest" .)
   "FLOTILLA_EDGE_OF" (.Values.edge).of

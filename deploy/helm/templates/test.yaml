@@ -6,7 +6,8 @@ in which it would be an ordinary object.
 {{- $admin := (.Values.admin).passwordFrom }}
 {{- $pullable := (.Values.machines).repositories | default (list "**") }}
 {{- $runsImage := and .Values.name (include "flotilla.machinesEnabled" .) (or (has "**" $pullable) (has "flotilla-test" $pullable)) }}
-{{- if and (not (include "flotilla.machinesLogin" .)) (or $admin .Values.accounts .Values.robots) }}{{ $runsImage = false }}{{ end }}
+{{- $isClosed := include "flotilla.isClosed" (include "flotilla.document" . | fromJson).sections }}
+{{- if and $isClosed (not (include "flotilla.machinesLogin" .)) }}{{ $runsImage = false }}{{ end }}
 apiVersion: v1
 kind: Pod
 metadata:

@@ -48,6 +48,6 @@ if [ "$1" = 1 ] || { [ "$1" = configure ] && [ -z "$2" ]; }; then
   echo "flotilla is installed, but not started."
   echo "To prepare a mesh with TLS and an administrator, on your workstation: flotilla init REGISTRY NODE..."
   echo "To make this machine a node or a site, with its file: flotilla install --start FILE"
-  echo "To create a mesh of one node that is open to everyone: systemctl enable --now flotilla"
+  echo "To create a mesh of one node for the clients on this machine: systemctl enable --now flotilla"
   echo "The manual begins at /usr/share/doc/flotilla/docs/guides/getting-started.md"
 fi

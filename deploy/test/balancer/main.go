@@ -28,6 +28,7 @@ func main() {
 	cert := flag.String("tls-cert", "", "certificate file for the own port; plain HTTP without it")
 	key := flag.String("tls-key", "", "key file for the own port")
 	ca := flag.String("ca", "", "PEM file of the authorities that the backends' certificates are checked with; plain HTTP to them without it")
+	isForwarded := flag.Bool("forwarded", false, "add X-Forwarded headers, so that no client counts as one on the node's machine")
 	flag.Parse()
 	if *backends == "" || (*cert == "") != (*key == "") || flag.NArg() > 0 {
 		flag.Usage()
@@ -37,9 +38,12 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	b := newBalancer(strings.Split(*backends, ","), trust)
+	b.setsForwardingHeaders = *isForwarded
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, *listen, *cert, *key, newBalancer(strings.Split(*backends, ","), trust)); err != nil {
+	if err := run(ctx, *listen, *cert, *key, b); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -97,6 +101,8 @@ type balancer struct {
 	scheme   string // of the backends
 	requests atomic.Uint64
 	proxy    httputil.ReverseProxy
+
+	setsForwardingHeaders bool
 }
 
 // newBalancer returns one that speaks TLS to backends of the authorities in trust, and plain HTTP where trust is nil.
@@ -129,6 +135,9 @@ func (b *balancer) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Host = b.backends[next]
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
 	r.Out.Host = r.In.Host
+	if b.setsForwardingHeaders {
+		r.SetXForwarded()
+	}
 }
 
 func (b *balancer) shares() string {

@@ -37,7 +37,7 @@ tally() {
 
 # account NAME PASSWORD: gives the mesh an administrator, and an account that may do what a rule says.
 account() {
-  manage user add root --password-stdin <<<"$2-root"
+  manage user add root --admin --password-stdin <<<"$2-root"
   manage user add "$1" --password-stdin <<<"$2"
   manage apply -f - <<<"rules: [{who: [$1], repositories: ['**'], allow: [pull, push, delete, list]}]"
 }

@@ -59,7 +59,7 @@ secret() { openssl rand -hex 16 >"$work/$1.secret"; }
 accounts() {
   local name
   for name in root ann bob wrong; do secret "$name"; done
-  manage user add root --password-stdin <"$work/root.secret" | tee "$work/first"
+  manage user add root --admin --password-stdin <"$work/root.secret" | tee "$work/first"
   grep -q 'an administrator' "$work/first"
   for name in ann bob; do manage user add "$name" --password-stdin <"$work/$name.secret"; done
   manage robot add builder --expires 24h >"$work/builder.secret"

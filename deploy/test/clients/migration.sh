@@ -199,7 +199,7 @@ rules:
   - {who: [ci], repositories: ["*.test/team/**", "*.test/base", "team/**", base], allow: [pull, push, list]}
 END
 {
-  manage user add root --password-stdin <"$work/root.secret"
+  manage user add root --admin --password-stdin <"$work/root.secret"
   manage robot add ci >"$work/ci.secret"
   manage policy apply -f "$work/policy.yaml"
   skopeo login -u ci --password-stdin mesh.test <"$work/ci.secret"

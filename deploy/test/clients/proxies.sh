@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Real proxies that end TLS before a mesh of three processes, on loopback: nginx and haproxy as docs/guides/operate/proxies.md shows them,
 # and set up otherwise. Through each, an upload by curl follows every Location as it is given, and a login the realm that the
-# node names: without accounts, with accounts, and with --public-url. As root on Debian: what is missing is installed.
+# node names: without accounts, open, with accounts, and with --public-url. As root on Debian: what is missing is installed.
 # An nginx with a cache must store public layers, and nothing that needed a login.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
@@ -120,6 +120,11 @@ check_cache() {
   done
 }
 
+# is_refused NAME: a client without a login cannot begin an upload through this proxy.
+is_refused() {
+  equal "$(through "${origin[$1]}/v2/app/blobs/uploads/" -X POST -o /dev/null -w '%{http_code}')" 401
+}
+
 # check WHAT COMMAND...: counts how it went.
 check() {
   local what=$1
@@ -137,7 +142,7 @@ for command in curl jq openssl nginx haproxy; do need "$command" || die "$comman
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj "/CN=$host" -addext "subjectAltName=DNS:$host" \
   -keyout "$work/registry.key" -out "$work/registry.crt" 2>"$work/openssl.log"
 cat "$work/registry.crt" "$work/registry.key" >"$work/registry.pem"
-mesh_start --replicas 3
+FLOTILLA_OPEN=false mesh_start --replicas 3
 
 proxy nginx
 # shellcheck disable=SC2016 # these are nginx' variables
@@ -147,11 +152,17 @@ proxy haproxy
 proxy haproxy-forwarded 's/X-Forwarded-Proto .*/Forwarded proto=https/'
 proxy haproxy-silent '/set-header/d'
 
+# A silent proxy on a node's machine looks like a local client.
 who=()
-for name in "${!origin[@]}"; do check "$name, without accounts" upload "$name"; done
+for name in "${!origin[@]}"; do
+  [[ $name == *-silent ]] || check "$name, without accounts" is_refused "$name"
+done
+
+manage settings set open true >/dev/null
+for name in "${!origin[@]}"; do check "$name, open" upload "$name"; done
 
 openssl rand -hex 16 >"$work/secret"
-manage user add ann --password-stdin <"$work/secret" >/dev/null
+manage user add ann --admin --password-stdin <"$work/secret" >/dev/null
 who=(-u "ann:$(<"$work/secret")")
 for name in "${!origin[@]}"; do
   check "$name, with accounts" upload "$name"

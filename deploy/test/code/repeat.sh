@@ -11,7 +11,7 @@ set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
 cd "$root"
-unset FLOTILLA_STOP_DELAY # lib.sh sets it for nodes, but the tests of the settings expect the default
+unset FLOTILLA_STOP_DELAY FLOTILLA_OPEN # lib.sh sets them for nodes, but the tests expect the defaults
 
 spawn_busy_loops() {
   local core

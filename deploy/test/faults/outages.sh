@@ -178,7 +178,7 @@ start_mesh() {
   for i in "${nodes[@]}"; do await 60 voters "$i" || die "node $i does not see three voters"; done
   leader=$(ask -sf "$scheme://${public[1]}/flotilla/v1/status" | jq -r '.members[] | select(.role == "leader").name | ltrimstr("node")')
   start_balancer
-  say 'a secret of root' | "$flotilla" user add root --password-stdin --server "https://$balancer" --secret-file "$work/mesh.secret" >"$work/user.log" 2>&1
+  say 'a secret of root' | "$flotilla" user add root --admin --password-stdin --server "https://$balancer" --secret-file "$work/mesh.secret" >"$work/user.log" 2>&1
   crane auth login "$balancer" -u root -p 'a secret of root' 2>/dev/null
 }
 

@@ -24,9 +24,9 @@ start_centre() {
   kubectl create secret generic enrolment "--from-file=$work/token" "--from-file=ca.crt=$state/authority.crt"
 }
 
-# install_site N CHART TAG: the feature level is held, so that the old image can return.
+# install_site N CHART TAG [FLAGS...]: the feature level is held, so that the old image can return.
 install_site() {
-  helm install flotilla "$2" "${helm_flags[@]}" -f - <<END
+  helm install flotilla "$2" "${helm_flags[@]}" "${@:4}" -f - <<END
 image: {repository: "$centre/shop/flotilla", tag: $3}
 nodes: 1
 name: "$centre"
@@ -78,7 +78,7 @@ case_edge_online() {
   on_machine 1 grep -r 'Written by flotilla' /etc/containerd/certs.d
   remove_image 1 "$centre/shop/flotilla"
   reinstalled=$SECONDS
-  install_site 1 "$chart" new
+  install_site 1 "$chart" new --set 'policy.anonymous.pull={shop/**}'
   site_runs new
   summarize "from ${releases[-1]} in $upgraded s, and back; after an uninstall with a dead agent, a new release ran in $((SECONDS - reinstalled)) s"
 }

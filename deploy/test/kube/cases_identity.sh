@@ -46,7 +46,7 @@ case_workload_identity() {
   local second
   reset_cluster
   start_second_cluster
-  spawn workload nsenter "--net=/run/netns/$cluster-control" "${host_environment[@]}" "$flotilla" serve --data "$work/workload" \
+  spawn workload nsenter "--net=/run/netns/$cluster-control" "${host_environment[@]}" "$flotilla" serve --open --data "$work/workload" \
     --listen "$workload_registry" --advertise "$control_ip" --tls-cert "$state/api.crt" --tls-key "$state/api.key"
   eventually "$timeout" answers 200 "https://$workload_registry/readyz?write"
   write_app till

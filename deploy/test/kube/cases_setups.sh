@@ -58,7 +58,7 @@ case_shared_machine() {
   reset_cluster
   restrict_namespace
   kubectl cordon n3
-  install_release
+  install_release --set open=false
   find_mesh
   eventually "$timeout" status_is '.votes.voters == 3 and any(.notes[]?; test("share the failure domain .*, so the mesh becomes read-only"))'
   summarize "status warns that pushes stop without the machine that has two voters"
@@ -177,7 +177,7 @@ case_shared_disk() {
   boot_machine 4
   await_machine 4
   add_volumes 4
-  install_release --set nodes=1,machines.enabled=false,persistence.size=500Mi \
+  install_release --set open=true,nodes=1,machines.enabled=false,persistence.size=500Mi \
     --set-json "upstreams=$(jq -Rsc '[{host: "upstream.test", ca: .}]' "$state/authority.crt")" --set-json 'nodeSelector={"kubernetes.io/hostname": "n4"}'
   find_mesh
   uid=$(pod_uid flotilla-0)

@@ -4,12 +4,13 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/lib.sh"
+unset FLOTILLA_OPEN # the nodes get only what the chart renders
 
 if [[ -n ${HELM:-} ]]; then helm() { "$HELM" "$@"; }; else install_tool helm; fi # HELM names another version's binary
 chart=$root/deploy/helm
 helm lint --strict --quiet "$chart" || die "helm lint"
 go_build "$root/.tools" -o "$work/kubecheck" ./kubecheck
-[[ -n ${FLOTILLA:-} ]] || build_all
+build_balanced
 
 # check NAME COMMAND...: counts whether the command succeeds.
 check() {
@@ -21,10 +22,13 @@ check() {
   fi
 }
 
-# render FLAGS...: renders $chart into $work/out.yaml, and keeps the output before it as $work/before.yaml.
+# render FLAGS...: renders $chart into $work/out.yaml, and keeps the output before it as $work/before.yaml. A new release must say
+# who may use it. So that each case need not, render adds a flag that leaves the document alone, unless $bare is set.
 render() {
+  local access=(--set env.FLOTILLA_OPEN=true)
+  [[ -z ${bare:-} ]] || access=()
   [[ ! -e $work/out.yaml ]] || mv "$work/out.yaml" "$work/before.yaml"
-  helm template "${release:-release}" "$chart" --kube-version 1.34.0 "$@" >"$work/out.yaml"
+  helm template "${release:-release}" "$chart" --kube-version 1.34.0 "${access[@]}" "$@" >"$work/out.yaml"
 }
 
 # accepts FLAGS...: kubecheck, with these flags, accepts what was rendered last.
@@ -87,8 +91,11 @@ awk -v to="$work/example" '/^```/ { inside = 0 } inside { print >(to n) } /^```y
 cp "$work/example1" "$work/manual.yaml"
 check "the manual's first values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
 for example in "$work"/example*; do
-  grep -q '^apiVersion:' "$example" || understood "the manual's ${example##*/}" -f "$example"
+  is_whole=$(grep '^image:' "$example" || true) # the others are additions to the reader's values
+  grep -q '^apiVersion:' "$example" || bare=$is_whole understood "the manual's ${example##*/}" -f "$example"
 done
+sed -n '/valuesObject:/,/destination:/s/^        //p' "$work"/example* >"$work/argo.yaml"
+bare=yes understood "the manual's values for Argo CD" -f "$work/argo.yaml"
 
 # Values of released charts.
 understood "one node on the oldest Kubernetes" --set nodes=1 --kube-version 1.25.0
@@ -160,8 +167,9 @@ lacks "no secret, document or test is rendered" '^kind: (Secret|ConfigMap|Daemon
 # Upgrades.
 for commit in "${releases[@]}"; do
   export_commit "$commit" "$work/$commit"
-  chart=$work/$commit/deploy/helm render
-  upgrades "an upgrade from $commit"
+  bare=yes chart=$work/$commit/deploy/helm render
+  bare=yes upgrades "an upgrade from $commit" --is-upgrade
+  lacks "leaves the mesh's access as it is" 'FLOTILLA_(OPEN|APPLY)'
 done
 commit=7bb9745 # the last chart that rendered the secret itself, and had no values for backups
 chart=$work/$commit/deploy/helm render -f "$work/released.yaml"
@@ -437,6 +445,56 @@ holds "the machine's network has the cluster's DNS" 'dnsPolicy: ClusterFirstWith
 holds "nodes never share a machine" requiredDuringSchedulingIgnoredDuringExecution
 holds "GKE admits the critical pods" '^kind: ResourceQuota$'
 
+# Who may use the mesh.
+bare=yes
+for values in nodes=3 ingress.enabled=true 'upstreams[0].host=docker.io' edge.of=https://registry.example \
+  restore.directory=old,restore.repository=app 'policy.immutable[0].repositories={release/**}'; do
+  refused "a new mesh with only $values" 'admin.passwordFrom.*policy.anonymous.pull.*open=true' --set "$values"
+  understood "an upgrade with only $values" --is-upgrade --set "$values"
+done
+refused "a new mesh with empty lists" 'who may use' --set-json 'accounts=[],robots=[],trust=[],policy={"anonymous": {"pull": []}}'
+for values in admin.passwordFrom=admin 'robots[0].name=ci,robots[0].secretFrom=ci' login.issuer=https://id.example,login.client=a \
+  'policy.anonymous.pull={pos/**}' 'join={a.example:5002}' restore.directory=old env.FLOTILLA_HTPASSWD=/etc/htpasswd; do
+  understood "a new mesh with $values" --set "$values"
+  lacks "is not open" 'FLOTILLA_OPEN|^      open:'
+done
+understood "an open mesh" --set open=true,settings.copies=2
+holds "is open from the start" 'FLOTILLA_OPEN, value: "true"'
+holds "and after an upgrade" '^      open: true$'
+holds "beside the other settings" '^      copies: 2$'
+lacks "which the chart does not complete" '^      survive:'
+understood "a closed mesh" --set open=false
+holds "is closed by an upgrade too" '^      open: false$'
+lacks "and never open" FLOTILLA_OPEN
+refused "open as a string" open --set-string open=false
+refused "open in two places" 'same setting' --set open=false,settings.open=true
+refused "an upgrade that shuts the machines out" 'machines need a login' --is-upgrade --set open=false,name=registry.internal
+understood "a test of an open mesh" --set open=true,name=registry.internal --api-versions v1/Pod
+holds "runs its image" 'image: "registry.internal/flotilla-test:latest"'
+understood "a test with anonymous pulls" --set 'policy.anonymous.pull={pos/**},name=registry.internal' --api-versions v1/Pod
+lacks "does not run an image that the machines may not pull" flotilla-test:latest
+notes --set open=true,ingress.enabled=true
+lacks "the notes do not warn of what the values state" WARNING
+notes --set open=false,ingress.enabled=true
+holds "and push to a closed mesh through a forwarded port" 'docker push 127.0.0.1:5000/'
+unset bare
+
+# The document has the whole policy, or nothing of it.
+policy_keys='^    (rules|addUpRules|anonymous|immutable|limits):'
+understood "a policy with one key" --set policy.addUpRules=true
+check "clears the other four" equal "$(grep -cE "$policy_keys" "$work/out.yaml")" 5
+holds "and keeps its own" '^    addUpRules: true$'
+understood "accounts without a policy" --set admin.passwordFrom=admin,open=false,scanning.robot=scanner
+lacks "leave it alone" "$policy_keys"
+chart=$work/${releases[-1]}/deploy/helm render -f "$work/manual.yaml" -s templates/config.yaml
+released_document=$(sed '1,/flotilla.yaml: |/d' "$work/out.yaml")
+installed ConfigMap release-flotilla-config "$(cut -c 5- <<<"$released_document" | jq -Rs '{data: {"flotilla.yaml": .}}')"
+chart=$work/live render -f "$work/manual.yaml" -s templates/config.yaml --is-upgrade
+check "an upgrade with the same values undoes no command" equal "$(sed '1,/flotilla.yaml: |/d' "$work/out.yaml")" "$released_document"
+chart=$work/live render -f "$work/manual.yaml" -s templates/config.yaml --is-upgrade --set settings.copies=2
+check "one with other values has the whole policy" equal "$(grep -cE "$policy_keys" "$work/out.yaml")" 5
+rm "$work/live/objects/ConfigMap.release-flotilla-config"
+
 # The document replaces only the sections that the values set.
 understood "a mirror alone" --set 'upstreams[0].host=docker.io'
 lacks "leaves access and the other sections alone" '^    (accounts|robots|rules|syncs|pins|sitePins|retention|settings):|expectLogin|--username'
@@ -504,6 +562,7 @@ refused "a centre without a scheme" 'edge[./]of' --set edge.of=registry.example
 refused "a site name that flotilla refuses" 'edge[./]name' --set edge.of=https://registry.example,edge.name=Shop
 
 # A real node with the pod's files and environment. Only its addresses differ, and its upstreams are offline.
+bare=yes
 cat >"$work/sections.yaml" <<'END'
 nodes: 1
 accounts: [{name: alice, passwordFrom: {name: people, key: alice}}]
@@ -544,7 +603,7 @@ check "the machines may pull" answers 404 GET team/app/manifests/v1 machines rel
 check "but not push" answers 403 POST team/app/blobs/uploads/ machines release-flotilla-machines/machines
 
 # A real site with the pod's files and environment follows that node.
-render --set "nodes=1,edge.of=http://${public[1]},edge.tokenFrom=enrolment,edge.name=shop-7"
+render --set "nodes=1,edge.of=http://${public[1]},edge.tokenFrom=enrolment,edge.name=shop-7,policy.anonymous.pull={team/**}"
 accepts -node "$work/site"
 FLOTILLA_SERVER=http://${public[1]} FLOTILLA_SECRET_FILE=$work/pod/etc/flotilla/secret \
   "$flotilla" edge token add shops --names 'shop-*' --uses 1 --allow 'team/**' >"$work/site/etc/flotilla/edge/token"
@@ -586,6 +645,62 @@ check "and stores a result" answers 200 GET scans/manifests/latest scanner scann
 check "which the machines may not pull" answers 403 GET scans/manifests/latest machines release-flotilla-machines/machines
 check "the scanner may pull images" answers 404 GET team/app/manifests/v1 scanner scanner/password
 check "but not push them" answers 403 POST team/app/blobs/uploads/ scanner scanner/password
+
+# start_pod PROGRAM FLAGS...: restarts the node with these values and its old volume. $service reaches it as another pod does.
+start_pod() {
+  end node1
+  render --set nodes=1 "${@:2}"
+  accepts -node "$work/pod"
+  mapfile -t settings <"$work/pod/env"
+  spawn node1 env "${settings[@]}" FLOTILLA_JOIN= "$1" serve --listen "${public[1]}" --peer-listen "$pod_peer" --gossip-listen "$pod_gossip"
+  node_ready 1
+}
+
+# service_answers STATUS METHOD PATH: the node answers another pod's request below /v2/ so.
+service_answers() { equal "$(curl -s -o /dev/null -w '%{http_code}' -X "$2" "$service/v2/$3")" "$1"; }
+
+# run_job COMMAND...: runs a command as the chart's jobs do.
+run_job() { "$flotilla" "$@" --server "$service" --plaintext --secret-file "$work/pod/etc/flotilla/secret" >"$work/job.log" 2>&1; }
+
+end node1
+rm -r "$work/pod"
+free_port && pod_peer=127.0.0.1:$port
+free_port && pod_gossip=127.0.0.1:$port
+free_port && service=http://127.0.0.1:$port
+spawn balancer "$root/bin/balancer" -listen "${service#http://}" -backends "${public[1]}" -forwarded
+
+# A mirror without accounts serves anonymous pulls, the jobs and the agent, and nothing else.
+mirror=(--set 'name=registry.internal,upstreams[0].host=upstream.test,upstreams[0].url=https://127.0.0.1:1,upstreams[0].offline=true')
+start_pod "$flotilla" "${mirror[@]}" --set 'policy.anonymous.pull={upstream.test/**,team/**}'
+check "a pod may pull what is listed" await 10 service_answers 404 GET team/app/manifests/v1
+check "but nothing else" service_answers 401 GET other/manifests/v1
+check "and may not push" service_answers 401 POST team/app/blobs/uploads/
+check "a forwarded port may push" answers 202 POST team/app/blobs/uploads/
+check "helm test passes" run_job chart check-push flotilla-test
+check "the job that drains gets the status" run_job scale release-flotilla --nodes 1 --timeout 20s
+check "the backup is made" run_job backup --incremental "$work/backup"
+mkdir -p "$work/machine/etc/containerd"
+spawn agent "$flotilla" mirror agent --server "$service" --root "$work/machine" --hosts-dir /etc/containerd/certs.d
+check "the agent configures its machine" await 30 test -s "$work/machine/etc/containerd/certs.d/upstream.test/hosts.toml"
+end agent || true
+start_pod "$flotilla" --is-upgrade --set-json 'policy={}'
+check "a value that is removed is cleared" await 30 service_answers 401 GET team/app/manifests/v1
+start_pod "$flotilla" --is-upgrade --set open=true
+check "an upgrade opens the mesh" await 30 service_answers 202 POST team/app/blobs/uploads/
+
+# A mesh of the last release stays open until its values say otherwise, and that release's image still runs with them.
+build_commit "${releases[-1]}" "$work/released-flotilla"
+end node1
+rm -r "$work/pod"
+chart=$work/${releases[-1]}/deploy/helm start_pod "$work/released-flotilla"
+start_pod "$flotilla" --is-upgrade
+check "an upgrade stops no client" service_answers 202 POST team/app/blobs/uploads/
+start_pod "$flotilla" --is-upgrade --set open=false
+check "open=false closes the mesh" await 30 service_answers 401 POST team/app/blobs/uploads/
+start_pod "$work/released-flotilla" --is-upgrade --set open=true
+check "the old image serves with the new values" service_answers 404 GET team/app/manifests/v1
+chart=$work/${releases[-1]}/deploy/helm start_pod "$work/released-flotilla"
+check "and after a rollback" service_answers 404 GET team/app/manifests/v1
 
 say "helm: $passed passed, $failed failed"
 ((failed == 0))

@@ -10,6 +10,7 @@ export CHECK_CACHE=${CHECK_CACHE:-${XDG_CACHE_HOME:-${HOME:-$root}/.cache}/floti
 work=$(mktemp -d "${TMPDIR:-/tmp}/flotilla-check.XXXXXX")
 flotilla=${FLOTILLA:-$root/bin/flotilla} # FLOTILLA names a binary to check instead of this tree
 export FLOTILLA_STOP_DELAY=0              # no load balancer waits for a node to leave
+export FLOTILLA_OPEN=true                 # clients come through proxies and from other namespaces; checks of the default unset it
 declare -A pid=()                         # processes of ours that run, by name
 nodes=(1 2 3)
 # shellcheck disable=SC2034 # read by the scripts that source this file

@@ -8,6 +8,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/lib.sh"
 # shellcheck source=deploy/test/lib/lib-goals.sh
 source "$root/deploy/test/lib/lib-goals.sh"
+unset FLOTILLA_OPEN # a first use has the defaults
 
 # took: the seconds since the last call, in $took.
 took() {
@@ -54,7 +55,7 @@ story_machines() {
   says 'use https://' "$flotilla" status --server "http://${public[1]}"
   says '--ca' manage status
   export FLOTILLA_CA=$work/cert.pem SSL_CERT_FILE=$work/cert.pem
-  manage user add ann --password-stdin <<<'a long password'
+  manage user add ann --admin --password-stdin <<<'a long password'
   "$flotilla" login "https://${public[2]}" --user ann --password-stdin <<<'a long password'
   crane auth login "${public[1]}" -u ann --password-stdin <<<'a long password'
   crane push "$work/app" "${public[1]}/team/app:v1"

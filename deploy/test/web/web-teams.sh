@@ -28,7 +28,8 @@ balance "127.0.0.1:$port"
 await 10 curl -sf "$site/readyz" || die "the balancer does not answer"
 
 ann=ann.andersson@engineering.example.org
-for name in root "$ann" eve; do manage user add "$name" --password-stdin <<<'a long password' >/dev/null 2>&1; done
+manage user add root --admin --password-stdin <<<'a long password' >/dev/null 2>&1
+for name in "$ann" eve; do manage user add "$name" --password-stdin <<<'a long password' >/dev/null 2>&1; done
 manage user update eve --groups auditors
 manage apply -f - <<END
 rules: [{who: ["group:auditors"], repositories: ["**"], allow: [audit]}]
