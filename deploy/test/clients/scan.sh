@@ -10,6 +10,7 @@ source "$root/deploy/test/clients/scan-databases.sh"
 source "$root/deploy/test/clients/scan-watch.sh"
 
 guide=docs/guides/images/scanning.md
+unset FLOTILLA_OPEN # the guide must work with the defaults
 type=application/vnd.oci.image
 password=a-long-password-for-ann
 declare -A site=() # HOST:PORT by name

@@ -25,6 +25,7 @@ type registryClient struct {
 	account, password string // empty at a mesh without accounts
 	logsInToPull      bool
 	token             string // a bearer token in place of the account
+	forwardedFor      string // the address of another machine, for which a proxy sends the requests
 }
 
 // statusError is a response that is not a success.
@@ -53,6 +54,9 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+	if c.forwardedFor != "" {
+		req.Header.Set("X-Forwarded-For", c.forwardedFor)
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, err
@@ -63,6 +67,16 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 		return nil, statusError{resp.StatusCode, string(bytes.TrimSpace(body))}
 	}
 	return body, err
+}
+
+// checkRefusesStrangers returns an error unless the node asks a client on another machine for a login.
+func (c registryClient) checkRefusesStrangers(ctx context.Context) error {
+	stranger := registryClient{http: c.http, url: c.url, forwardedFor: "192.0.2.1"}
+	_, err := stranger.send(ctx, http.MethodGet, "/v2/unpinned/manifests/latest", blob{})
+	if refusal, ok := errors.AsType[statusError](err); ok && refusal.status == http.StatusUnauthorized {
+		return nil
+	}
+	return fmt.Errorf("a pull from another machine without a login got %v, want 401", err)
 }
 
 // push stores the image under the tag, or by digest. Like docker, it skips the blobs that the registry says it has.

@@ -331,7 +331,7 @@ func (w *world) startShop(ctx context.Context) (err error) {
 			err = fmt.Errorf("the shop is %s: %s", status.State, status.Problem)
 		}
 		return err
-	})
+	}, func() error { return w.shop.registry.checkRefusesStrangers(ctx) })
 }
 
 func (w *world) startShip(ctx context.Context) error {
