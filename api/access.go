@@ -40,7 +40,7 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
-	inputWarnings inputWarnings
+	refusesUnknownFields bool // see checkDeclaredInput
 
 	isOperator bool // the sender has a token made from the mesh's secret
 

@@ -19,16 +19,29 @@ import (
 // metadata.
 func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
+	withBlobs := includesBlobs(r)
 	if isSwitchOn(r, "best-effort") {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
 		// holds password hashes.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.IsOpenTo(r)
 		if isSwitchOn(r, "unconfirmed") {
-			return s.Admin.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+			return s.Admin.BackupUnconfirmed(r.Context(), w, withBlobs, allowsStale, r.Body)
 		}
-		return s.Admin.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+		return s.Admin.BackupBestEffort(r.Context(), w, withBlobs, allowsStale, r.Body)
 	}
-	return s.Admin.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
+	return s.Admin.Backup(r.Context(), w, withBlobs)
+}
+
+// includesBlobs reports whether a request for a backup wants the blobs.
+func includesBlobs(r *http.Request) bool {
+	if r.URL.Query().Has("blobs") {
+		return isSwitchOn(r, "blobs")
+	}
+
+	// The commands of 0.10.0 send unconfirmed, and omit blobs to get only the metadata. Their bucket save
+	// would otherwise download the whole registry at each run.
+	isOfEarlierCommand := isSwitchOn(r, "best-effort") && isSwitchOn(r, "unconfirmed")
+	return !isOfEarlierCommand
 }
 
 // confirmBackup handles POST /flotilla/v1/backup/confirm?blobs=. Behind a load balancer, another node may have

@@ -76,7 +76,8 @@ func (s *server) editSites(r *http.Request) (any, error) {
 // pauseSites handles POST /flotilla/v1/site-pause?site=&label=&hold-new-tags=.
 func (s *server) pauseSites(r *http.Request) (any, error) {
 	sites := parseSiteSelector(r)
-	return s.Fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites, isSwitchOn(r, "hold-new-tags"))
+	holdsNewTags := isSwitchValueOn(r.URL.Query().Get("hold-new-tags")) // also without the parameter
+	return s.Fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites, holdsNewTags)
 }
 
 // resumeSites handles POST /flotilla/v1/site-resume?site=&label=.
@@ -127,11 +128,16 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if err := s.checkSitePattern(r, sites.Site); err != nil {
 		return err
 	}
+	upstream, err := s.recheckTagIfAsked(w, r, ref)
+	if err != nil {
+		return err
+	}
 
 	found, err := s.Fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, sites)
 	if err != nil {
 		return err
 	}
+	found.Upstream = upstream
 	summary, _ := s.inspector.Summarize(r.Context(), found.Repository, found.Digest)
 	found.Kind = summary.Kind
 	if !s.maySeeSiteNames(r) {
@@ -168,11 +174,11 @@ func (s *server) removeSiteToken(r *http.Request) (any, error) {
 
 // addSitePin handles POST /flotilla/v1/site-pins.
 func (s *server) addSitePin(r *http.Request) (any, error) {
-	var pin admin.SitePin
-	if err := decodeJSONBody(r, &pin); err != nil {
+	pin, edit, err := decodeEntry[admin.SitePin, admin.SitePinEdit](r)
+	if err != nil {
 		return nil, err
 	}
-	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
+	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin, edit)
 }
 
 func (s *server) listSitePins(r *http.Request) (any, error) { return s.Fleet.ListPins(r.Context()) }

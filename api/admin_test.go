@@ -114,7 +114,7 @@ func (o recordingAdmin) StateHash(context.Context) (uint64, string, error) {
 
 func (o recordingAdmin) Pins(context.Context) ([]admin.Pin, error) { return nil, o.note("pins") }
 
-func (o recordingAdmin) AddPin(_ context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
+func (o recordingAdmin) AddPin(_ context.Context, actor string, p admin.Pin, _ admin.PinEdit) (admin.PinChange, error) {
 	return admin.PinChange{Warnings: []string{"no such zone"}}, o.note("%s pins %s", actor, p)
 }
 

@@ -157,7 +157,7 @@ type Fleet interface {
 	ListTokens(ctx context.Context) (admin.SiteTokenList, error)
 	RemoveToken(ctx context.Context, actor, name string) (admin.SitesChanged, error)
 
-	AddPin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
+	AddPin(ctx context.Context, actor string, pin admin.SitePin, edit admin.SitePinEdit) (admin.PinChange, error)
 	ListPins(ctx context.Context) (admin.SitePinList, error)
 	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
 

@@ -70,6 +70,8 @@ type Members interface {
 	// Drain moves the member's blobs to other members, after which it leaves the mesh. With on set
 	// to false, it cancels the drain.
 	Drain(ctx context.Context, name string, on bool) error
+	// ForecastVotesWithout returns the fault tolerance that remains once the member, and those that drain, have left.
+	ForecastVotesWithout(name string) (admin.VotesStatus, error)
 	// Remove deletes the member immediately. Blobs that only this member holds are lost.
 	Remove(ctx context.Context, name string) error
 }

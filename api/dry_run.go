@@ -65,7 +65,8 @@ func (s *server) checkDryRunSupported(r *http.Request) error {
 	case "addPin", "removePin", "addSitePin", "removeSitePin", "editSites", "removeSite", "removeSiteToken",
 		"addUpstream", "removeUpstream", "addSync", "removeSync", "addWebhook", "removeWebhook", "removeQuota", "removeBlock",
 		"putTeam", "removeTeam", "removeAccount", "declareTheft", "trustKey", "distrustKey", "removeMember", "restoreBackup",
-		"setCopies", "setSurvivalGoal", "setMainZone", "clearMainZone", "setUntaggedRetention", "previewSiteLosses":
+		"setCopies", "setSurvivalGoal", "setMainZone", "clearMainZone", "setUntaggedRetention", "previewSiteLosses",
+		"drainMember", "cancelDrain":
 		return nil
 	case "addBlock", "replayWebhook":
 		return oci.ErrUnsupported.Because(`%s; set "dryRun": true in the body`, refusal)

@@ -120,7 +120,7 @@ func TestAuditTellsTheWholeChange(t *testing.T) {
 			{"DELETE tokens", "", 200, "revokeTokens", `"key":"auth/token-keys"`},
 			{"POST gc?deleted", "", 202, "collectGarbage", `"parameters":{"deleted":"true"}`},
 			{"DELETE members/n1/drain", "", 202, "cancelDrain", `"parameters":{"member":"n1"}`},
-			{"POST backup?blobs=1&best-effort=false&unknown=1", "", 200, "createBackup", `"parameters":{"blobs":"true"}`},
+			{"POST backup?blobs=1&best-effort=false&ns=a", "", 200, "createBackup", `"parameters":{"blobs":"true"}`},
 		} {
 			method, path, _ := strings.Cut(row.request, " ")
 			id := fmt.Sprint("row", i)

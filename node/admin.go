@@ -75,7 +75,8 @@ func (n *Node) ForecastVotesWithout(name string) (admin.VotesStatus, error) {
 	members = slices.DeleteFunc(members, func(m admin.MemberStatus) bool { return slices.Contains(leaving, m.ID) })
 
 	losses := tolerance.Assess(members, n.members.Ring().Without(leaving...), func(_, _ string) bool { return false })
-	return health.RefineFaultTolerance(health.SummarizeVoters(members), members, losses), nil
+	goal := survivalGoal(n.catalog.Cluster())
+	return health.RefineFaultTolerance(health.SummarizeVoters(members), members, losses, goal), nil
 }
 
 // Remove implements api.Members.

@@ -66,6 +66,9 @@ type Config struct {
 	Log     *slog.Logger     // nil discards the log
 	Reload  <-chan os.Signal // each signal triggers Node.Reload; optional
 
+	// UnknownSettings describes the names in the node's file or environment that match no setting. They stop a node
+	// that has no mesh yet, and are a warning at a member.
+	UnknownSettings []string
 	// LogDrops, if set, returns how many lines Log has dropped, and whether its output is stalled now.
 	LogDrops func() (lines uint64, isStalled bool)
 

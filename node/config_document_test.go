@@ -88,9 +88,10 @@ func TestDocumentLeavesAbsentPolicyAlone(t *testing.T) {
 			"upstreams: [{host: docker.io}]":      true,
 			"upstreams: []":                       true,
 			"upstreams:":                          true,
-			"upstreams: []\nlimits: {uploads: 3}": false,
-			"upstreams: []\nrules:":               false,
-			"{}":                                  false,
+			"upstreams: []\nlimits: {uploads: 3}": true,
+			"upstreams: []\nrules:":               true,
+			"{}":                                  true,
+			"anonymous: {}":                       false,
 		} {
 			c.applyDocument(`anonymous: {pull: ["public/**"]}`)
 			c.applyDocument(text)
@@ -101,7 +102,7 @@ func TestDocumentLeavesAbsentPolicyAlone(t *testing.T) {
 	})
 }
 
-// An exported document always has the policy's section, so that it can take a grant back.
+// An exported document has all fields of the policy, so that it can take a grant back.
 func TestExportedDocumentReplacesPolicy(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -110,8 +111,8 @@ func TestExportedDocumentReplacesPolicy(t *testing.T) {
 		withoutPolicy := c.getDocument("")
 		const grant = "anonymous:\n  pull: [public/**]\n"
 		c.applyDocument(grant)
-		grantDeleted := strings.Replace(c.getDocument(""), grant, "", 1)
-		for _, text := range []string{withoutPolicy, grantDeleted} {
+		grantEmptied := strings.Replace(c.getDocument(""), "[public/**]", "[]", 1)
+		for _, text := range []string{withoutPolicy, grantEmptied} {
 			c.applyDocument(grant)
 			if changes := c.applyDocument(text).Changes; changes != "- anonymous: pull public/**\n" {
 				t.Errorf("%s changes %q", text, changes)

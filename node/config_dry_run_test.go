@@ -125,7 +125,7 @@ func listDryRunForms(path string) []string {
 	if strings.Contains(path, "?") {
 		separator = "&"
 	}
-	return []string{"dry-run/" + path, path + separator + "dry-run=true", path + separator + "dryRun=All"}
+	return []string{"dry-run/" + path, path + separator + "dry-run=true"}
 }
 
 // checkDryRun sends each form of the dry run, and then the real request. All must get the same status.
@@ -144,7 +144,7 @@ func (c *cluster) checkDryRun(method string, row dryRunCase) {
 	for _, form := range listDryRunForms(row.path) {
 		a := send(form)
 		statuses = append(statuses, a.status)
-		if body := string(a.body); strings.Contains(body, "no dry run") || strings.Contains(body, "was ignored") {
+		if body := string(a.body); strings.Contains(body, "no dry run") || strings.Contains(body, "nothing was changed") {
 			c.t.Errorf("%s %s: %s, want a dry run without ignored input", method, form, body)
 		}
 		if c.readStateHash() != before {

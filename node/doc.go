@@ -18,9 +18,11 @@
 //	wiring_disk.go            opens the blob store, and derives the default weight
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
 //	wiring_mirror.go          connects package mirror
+//	wiring_unsafe.go          warns of the stored settings that would be refused as new ones
 //	wiring_census.go          connects the packages census and broken
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_edge.go            connects package edge
+//	wiring_survival.go        connects package survival
 //	wiring_fleet.go           connects package fleet
 //	wiring_forecast.go        connects package forecast
 //	wiring_retention.go       connects packages retention and deletion
@@ -55,6 +57,7 @@
 //	config_files.go           checks of the files and addresses that the settings name
 //	config_edge.go            checks and files of the settings that make the mesh a site
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
+//	config_unknown.go         settings with unknown names
 //	config_secret.go          warnings about the secret file
 //	datadir_displaced.go      detects a member that was started on an empty directory
 //	datadir_outdated.go       refuses clients on a leader whose directory is an old copy

@@ -76,6 +76,7 @@ func (n *Node) listFeatures() []feature {
 		n.logFeature(),
 		n.bucketFeature(),
 		n.unsafeSettingsFeature(),
+		n.survivalFeature(),
 	}
 }
 

@@ -10,5 +10,6 @@ import (
 func (n *Node) foundingSettings() []metadata.Change {
 	return []metadata.Change{
 		metadata.Change(auth.OpenSetting(n.cfg.Open)),
+		metadata.DefaultGoalSetting(),
 	}
 }

@@ -276,6 +276,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := n.refuseFirstStartWithUnknownSettings(); err != nil {
+		return err
+	}
 	if n.applier, err = n.openApplier(); err != nil {
 		return err
 	}

@@ -187,7 +187,8 @@ func (n *Node) addLinksAndFaultTolerance(s *admin.Status, snapshot meshSnapshot)
 		notes = append(notes, health.New(health.LinkBroken, w.Line).WithProblem(w.Problem))
 	}
 	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
-	s.Votes = health.RefineFaultTolerance(health.SummarizeVoters(s.Members), s.Members, losses)
+	goal := survivalGoal(n.catalog.Cluster())
+	s.Votes = health.RefineFaultTolerance(health.SummarizeVoters(s.Members), s.Members, losses, goal)
 	refusal = health.ExplainRefusedPushes(s.Members, s.Votes, losses)
 	if refusal == "" && n.catalog.CheckSecondZone() != nil {
 		refusal = "no second zone is up"

@@ -138,7 +138,8 @@ func toWebMesh(s statusReport) web.Mesh {
 	}
 	for _, z := range s.ZoneStatus {
 		m.ZoneRisks = append(m.ZoneRisks, web.ZoneRisk{
-			Name: z.Name, IsDown: z.Up == 0, PushesSurvive: z.PushesSurvive, OnlyHere: z.OnlyHere, OnlyHereSince: z.OnlyHereSince, LogLag: z.LogLag,
+			Name: z.Name, IsDown: z.Up == 0, PushesSurvive: z.PushesSurvive, MayLosePushes: z.MayLosePushes,
+			OnlyHere: z.OnlyHere, OnlyHereSince: z.OnlyHereSince, LogLag: z.LogLag,
 		})
 	}
 	for _, one := range s.Members {

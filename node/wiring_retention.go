@@ -187,7 +187,7 @@ func (n *Node) readKeepDeleted() time.Duration {
 func (n *Node) describeCluster(c metadata.Cluster) admin.ClusterStatus {
 	s := admin.ClusterStatus{
 		ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter,
-		KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone,
+		KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), IsSurviveDefault: n.isGoalDefault(), MainZone: c.MainZone,
 		Open: n.auth.Openness() != auth.Closed,
 	}
 	protection, err := n.protection.Load()

@@ -3,6 +3,7 @@
 // only the packages oci and sitelist, so a client that uses it links neither Raft nor a storage engine.
 //
 //	status.go     the status of the mesh, its members, voters and transfers
+//	status_verdict.go  how warnings decide the health
 //	links.go      broken links, and the losses that pushes survive
 //	outage.go     members that are down, explained as one cause
 //	traffic.go    traffic between zones

@@ -25,8 +25,9 @@ const MaxKeepReleases = 100
 // MeshSettings is the section "settings" of the configuration document. A setting that the document
 // omits is unchanged.
 type MeshSettings struct {
-	Copies       int    `json:"copies" yaml:"copies"`             // number of copies of each blob
-	Survive      string `json:"survive" yaml:"survive"`           // SurviveNode or SurviveZone
+	Copies int `json:"copies" yaml:"copies"` // number of copies of each blob
+	// Survive is SurviveNode or SurviveZone. An export omits the default, which depends on the zones.
+	Survive      string `json:"survive,omitempty" yaml:"survive,omitempty"`
 	MainZone     string `json:"mainZone" yaml:"mainZone"`         // zone that holds the leader; empty for none
 	KeepUntagged string `json:"keepUntagged" yaml:"keepUntagged"` // retention of untagged manifests: a duration, or "forever"
 	// Open lets every client pull, push and delete while the mesh has no accounts.

@@ -291,6 +291,8 @@ type ImageAtSites struct {
 	Silent  []string      `json:"silent,omitempty"`
 	// Rollout covers the sites that are not Unlisted.
 	Rollout Rollout `json:"rollout,omitzero"`
+	// Upstream is set for a mirrored tag if the request has the parameter recheck.
+	Upstream UpstreamTag `json:"upstream,omitzero"`
 }
 
 // LackingSite says why a site is not known to serve an image.

@@ -77,6 +77,8 @@ type ClusterStatus struct {
 	IsKeepReleasesDefault bool `json:"keepReleasesIsDefault,omitempty"`
 	// Survive is the survival goal, SurviveNode or SurviveZone.
 	Survive string `json:"survive,omitempty"`
+	// IsSurviveDefault says that no goal was stated, so that Survive follows the zones of the members.
+	IsSurviveDefault bool `json:"surviveIsDefault,omitempty"`
 	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.
 	MainZone string `json:"mainZone,omitempty"`
 }
@@ -118,7 +120,10 @@ type ZoneStatus struct {
 	Name          string `json:"name"`
 	Members       int    `json:"members"`
 	Up            int    `json:"up"`
-	PushesSurvive bool   `json:"pushesSurvive"` // the other zones would go on accepting pushes
+	PushesSurvive bool   `json:"pushesSurvive"` // the other zones would have every push, and accept more
+	// MayLosePushes says that the other zones would go on accepting pushes, but may lack the latest ones,
+	// because the goal is SurviveNode.
+	MayLosePushes bool `json:"mayLosePushes,omitempty"`
 	// OnlyHere counts the confirmed blobs that have no live copy outside the zone. It is nil if
 	// the number is unknown, and may be too high, but not too low.
 	OnlyHere *int64 `json:"onlyHere"`

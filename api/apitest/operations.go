@@ -83,7 +83,7 @@ type Pinner struct{}
 func (Pinner) Pins(context.Context) ([]admin.Pin, error) { return nil, nil }
 
 // AddPin implements api.Pinner.
-func (Pinner) AddPin(context.Context, string, admin.Pin) (admin.PinChange, error) {
+func (Pinner) AddPin(context.Context, string, admin.Pin, admin.PinEdit) (admin.PinChange, error) {
 	return admin.PinChange{}, oci.ErrUnsupported
 }
 
@@ -102,7 +102,7 @@ type UpstreamKeeper struct{}
 func (UpstreamKeeper) Upstreams(context.Context) ([]admin.UpstreamStatus, error) { return nil, nil }
 
 // AddUpstream implements api.UpstreamKeeper.
-func (UpstreamKeeper) AddUpstream(context.Context, string, admin.Upstream) (admin.UpstreamChange, error) {
+func (UpstreamKeeper) AddUpstream(context.Context, string, admin.Upstream, admin.UpstreamEdit) (admin.UpstreamChange, error) {
 	return admin.UpstreamChange{}, oci.ErrUnsupported
 }
 
@@ -118,7 +118,7 @@ type Syncer struct{}
 func (Syncer) Syncs(context.Context) ([]admin.Sync, error) { return nil, nil }
 
 // AddSync implements api.Syncer.
-func (Syncer) AddSync(context.Context, string, admin.Sync) (admin.SyncChange, error) {
+func (Syncer) AddSync(context.Context, string, admin.Sync, admin.SyncEdit) (admin.SyncChange, error) {
 	return admin.SyncChange{}, oci.ErrUnsupported
 }
 
@@ -225,7 +225,7 @@ func (Webhooks) List(context.Context) (admin.WebhookList, error) {
 }
 
 // Add implements api.Webhooks.
-func (Webhooks) Add(context.Context, string, admin.Webhook) (admin.WebhookChange, error) {
+func (Webhooks) Add(context.Context, string, admin.Webhook, admin.WebhookEdit) (admin.WebhookChange, error) {
 	return admin.WebhookChange{}, oci.ErrUnsupported
 }
 

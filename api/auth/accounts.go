@@ -187,6 +187,9 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 				return err
 			}
 		}
+		if len(rec.Groups) > 0 { // the rule for a group may precede a denial of the account
+			a.refuseNewUnsafe(p)
+		}
 		isBlocked = s.isBlocked(name)
 		return stageAccount(p, name, nil, s.rosterRevision, rec)
 	})

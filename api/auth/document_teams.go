@@ -26,24 +26,21 @@ func CheckTeamEntry(e admin.TeamEntry) error {
 	return err
 }
 
-// PutTeam adds a team, or replaces its folder and administrators.
-func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry) (admin.Applied, error) {
+// PutTeam applies edit to the team that has the name of e. If there is none, it adds e.
+func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry, edit admin.TeamEdit) (admin.Applied, error) {
 	list := teamList{a}
-	e, err := normalizeTeamEntry(e)
-	if err != nil {
-		return admin.Applied{}, err
-	}
 	var changes string
 	result, err := settings.Update(ctx, a.settings, actor, func(p *settings.Plan) error {
 		before, err := a.TeamSection().Export(p)
 		if err != nil {
 			return err
 		}
-		resolved, err := list.Normalize(p, e)
+		old, err := settings.StoredOr(p, list, e)
 		if err != nil {
 			return err
 		}
-		if err := list.warnOfDroppedValues(p, resolved); err != nil {
+		resolved, err := list.Normalize(p, edit.Apply(old))
+		if err != nil {
 			return err
 		}
 		if err := list.Put(ctx, p, resolved); err != nil {
@@ -62,17 +59,6 @@ func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry
 		return admin.Applied{}, err
 	}
 	return admin.Applied{Changes: changes, Everywhere: result.Everywhere, Warnings: result.Warnings}, nil
-}
-
-// warnOfDroppedValues names the folder and the administrators that a stored team loses if next replaces it.
-func (l teamList) warnOfDroppedValues(p *settings.Plan, next admin.TeamEntry) error {
-	stored, err := l.List(p)
-	for _, old := range stored {
-		if old.Name == next.Name {
-			settings.WarnOfDroppedValues(p, old, next, "if you did not mean that, add the team again with all its flags")
-		}
-	}
-	return err
 }
 
 // RemoveTeam removes a team together with its rules and robots, so that a later team of the same name

@@ -230,7 +230,10 @@ func TestRobotsAndRulesOfTeamAreBounded(t *testing.T) {
 		wantErr(t, "a robot", addRobotAs(t, ann, fmt.Sprint("shop+r", i)), nil)
 	}
 	wantErr(t, "one robot too many", addRobotAs(t, ann, "shop+more"), oci.ErrDenied)
-	rules := slices.Repeat([]admin.TeamRule{teamRule("bob", "shop", "pull")}, 51)
+	var rules []admin.TeamRule
+	for i := range 51 {
+		rules = append(rules, teamRule("bob", fmt.Sprint("shop/", i), "pull"))
+	}
 	wantErr(t, "the most rules", setTeamRules(t, ann, "shop", rules[1:]...), nil)
 	wantErr(t, "one rule too many", setTeamRules(t, ann, "shop", rules...), oci.ErrUnsupported)
 	wantErr(t, "a huge rule", setTeamRules(t, ann, "shop", teamRule(strings.Repeat("somebody ", 999), "shop", "pull")), oci.ErrUnsupported)
@@ -369,11 +372,11 @@ func TestAccessCheckAgreesWithAllow(t *testing.T) {
 			}
 			document.Rules = append(document.Rules, auth.Rule(r))
 		}
-		_, err := n.applyPolicy(t, document, settings.ApplyOptions{Actor: "test"})
-		wantErr(t, "the policy", err, nil)
-		wantErr(t, "rules of b", setTeamRules(t, operator, "b", makeRules("ab/b ab/b/** ab/b/*")...), nil)
+		// Random rules include some that never apply, which only an upgraded mesh has.
+		n.storeUnchecked(t, "auth/policy", document)
+		n.storeTeamRules(t, "b", makeRules("ab/b ab/b/** ab/b/*"))
 		before := collectRightsOutsideA()
-		wantErr(t, "rules of a", setTeamRules(t, operator, "a", makeRules("a a/** a/* a/**/z")...), nil)
+		n.storeTeamRules(t, "a", makeRules("a a/** a/* a/**/z"))
 		if !slices.Equal(before, collectRightsOutsideA()) {
 			t.Errorf("seed %d: the rules of a changed rights outside its folder", seed)
 		}

@@ -275,7 +275,7 @@ func (s tokenServerSection) stageTokenServer(p *settings.Plan, wanted *tokenServ
 	return nil
 }
 
-// verify refuses a plan that would open the mesh, and warns of settings that are likely mistakes.
+// verify refuses a plan that would open the mesh or let strangers sign tokens, and warns of settings that are likely mistakes.
 func (s tokenServerSection) verify(p *settings.Plan) error {
 	a := s.authority
 	before, after, err := a.snapshotsBeforeAndAfter(p)
@@ -288,6 +288,10 @@ func (s tokenServerSection) verify(p *settings.Plan) error {
 		return nil
 	}
 	ts := after.tokenServer
+	if err := refuseNewPublicCA(before.tokenServer, ts, a.now()); err != nil {
+		return err
+	}
+
 	if !a.hasAdministrator(after) {
 		p.Warnf(noAdministratorWarning)
 	}
@@ -303,21 +307,35 @@ func (s tokenServerSection) verify(p *settings.Plan) error {
 	if warning := ts.certExpiryWarning(a.now()); warning != "" {
 		p.Warnf("%s", warning)
 	}
-	warnIfRootsIncludePublicCA(p, ts.roots, a.now())
 	return nil
 }
 
-// warnIfRootsIncludePublicCA warns if roots has a CA that this node also trusts for TLS. That happens when
-// rootCertBundle is given the full chain of a TLS certificate.
-func warnIfRootsIncludePublicCA(p *settings.Plan, roots idp.RootCerts, now time.Time) {
-	if !slices.ContainsFunc(roots.Certificates(), func(c *x509.Certificate) bool { return c.IsCA }) {
-		return
+// refuseNewPublicCA returns an error if next has a public CA that stored lacks. stored may be nil. A stored CA keeps its
+// meaning, so that an unchanged document stays valid.
+func refuseNewPublicCA(stored, next *tokenServer, now time.Time) error {
+	for _, ca := range next.findPublicCAs(now) {
+		if stored == nil || !slices.ContainsFunc(stored.roots.Certificates(), ca.Equal) {
+			return oci.ErrUnsupported.Because("%s", describePublicCA(ca))
+		}
+	}
+	return nil
+}
+
+// findPublicCAs returns the CAs of rootCertBundle that this node also trusts for TLS. It has such ones if it was given
+// the full chain of a TLS certificate.
+func (ts *tokenServer) findPublicCAs(now time.Time) []*x509.Certificate {
+	if !slices.ContainsFunc(ts.roots.Certificates(), func(c *x509.Certificate) bool { return c.IsCA }) {
+		return nil
 	}
 	system, err := x509.SystemCertPool()
 	if err != nil {
-		return
+		return nil
 	}
-	if ca := roots.FindAuthorityUnder(system, now); ca != nil {
-		p.Warnf("tokenServer.rootCertBundle has the CA %.80q, which this node also trusts for TLS: anyone with a certificate from it can grant themselves everything; give only the certificate that signs the tokens", ca.Subject.String())
-	}
+	return ts.roots.FindAuthoritiesUnder(system, now)
+}
+
+func describePublicCA(ca *x509.Certificate) string {
+	return fmt.Sprintf("tokenServer.rootCertBundle has the CA %.80q, which this node also trusts for TLS, "+
+		"so anyone with a certificate from it can grant themselves everything; "+
+		"give only the certificate that signs the tokens, or its key as jwks", ca.Subject.String())
 }

@@ -93,6 +93,12 @@ func (c *Client) WhereAtSites(ctx context.Context, repo, ref string, sites admin
 	return callJSON[admin.ImageAtSites](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-where", query: query})
 }
 
+// RecheckWhereAtSites is WhereAtSites, but first checks a mirrored tag at its upstream.
+func (c *Client) RecheckWhereAtSites(ctx context.Context, repo, tag string, sites admin.SiteSelector) (admin.ImageAtSites, error) {
+	query := siteQuery(sites, map[string]string{"repo": repo, "ref": tag, "recheck": "true"})
+	return callJSON[admin.ImageAtSites](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-where", query: query})
+}
+
 // Forecast tells what images will take on the links of the selected sites. It may take minutes, and changes nothing.
 func (c *Client) Forecast(ctx context.Context, q admin.ForecastQuery) (admin.Forecast, error) {
 	query := siteQuery(q.SiteSelector, nil)
@@ -131,7 +137,7 @@ func (c *Client) SitePins(ctx context.Context) (admin.SitePinList, error) {
 	return callJSON[admin.SitePinList](ctx, c, request{method: http.MethodGet, path: sitePinsPath, tokenOptional: true})
 }
 
-// AddSitePin makes sites hold the matching tags. It replaces a pin with the same selector and patterns.
+// AddSitePin makes sites hold the matching tags. If the pin exists, empty fields change nothing.
 func (c *Client) AddSitePin(ctx context.Context, pin admin.SitePin) (admin.PinChange, error) {
 	return callJSON[admin.PinChange](ctx, c, request{method: http.MethodPost, path: sitePinsPath, json: pin})
 }

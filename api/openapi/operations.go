@@ -36,6 +36,10 @@ type (
 func repoParam() parameter { return textParam("repo", "The name of the repository.").asRequired() }
 func refParam() parameter  { return textParam("ref", "A tag or a digest.").asRequired() }
 
+func recheckParam() parameter {
+	return switchParam("recheck", "First check a mirrored tag at its upstream.")
+}
+
 func repoPatternParam() parameter {
 	return textParam("repo", "A repository pattern, such as team/**. The default is all.")
 }
@@ -58,7 +62,8 @@ func listMeshOperations() []operation {
 	return []operation{
 		{"GET /status", "getStatus", forAccounts, "Get the members, health and traffic of the mesh", nil, nil, 200, admin.Status{}},
 		{"DELETE /members/{member}", "removeMember", forAdmins, "Remove a dead node", nil, nil, 202, emptyObject{}},
-		{"PUT /members/{member}/drain", "drainMember", forAdmins, "Start to drain a node", nil, nil, 202, emptyObject{}},
+		{"PUT /members/{member}/drain", "drainMember", forAdmins, "Start to move a node's blobs, and then remove it permanently",
+			nil, nil, 202, admin.Drain{}},
 		{"DELETE /members/{member}/drain", "cancelDrain", forAdmins, "Cancel a drain", nil, nil, 202, emptyObject{}},
 		{"GET /failover", "getFailover", forOperators, "Preview a failover from a lost zone, or get its progress", params{
 			textParam("zone", "The zone that takes over.").asRequired(), listParam("without", "Lost nodes of zones that survive."),
@@ -136,7 +141,7 @@ func listPlacementOperations() []operation {
 	platform := textParam("platform", "Leave out other platforms than this one, such as linux/arm64.")
 	return []operation{
 		{"GET /where", "locateImage", forPullers, "Show which nodes hold an image",
-			params{repoParam(), refParam(), platform, textParam("zone", "Report the progress of this zone only.")}, nil, 200, admin.Whereabouts{}},
+			params{repoParam(), refParam(), platform, textParam("zone", "Report the progress of this zone only."), recheckParam()}, nil, 200, admin.Whereabouts{}},
 		{"POST /where", "prefetchImage", forAccountsThatPull, "Start to copy the missing parts of an image to a zone",
 			params{repoParam(), refParam(), platform, textParam("zone", "The zone that needs the image.").asRequired()}, nil, 202, emptyObject{}},
 		{"GET /pins", "listPins", forAdminsUnlessOpen, "List the pins", nil, nil, 200, admin.PinList{}},
@@ -193,7 +198,7 @@ func listAccessOperations() []operation {
 			repoParam(), textParam("account", "The default is the sender. Another account needs an administrator of the mesh or of the repository's team, or an auditor."),
 		}, nil, 200, admin.AccessCheck{}},
 		{"GET /teams", "listTeams", forTeamAdmins, "List the teams with their rules and robots", nil, nil, 200, admin.TeamList{}},
-		{"POST /teams", "putTeam", forAdmins, "Add a team, or replace its folder and administrators", nil, admin.TeamEntry{}, 200, admin.Applied{}},
+		{"POST /teams", "putTeam", forAdmins, "Add a team, or change its named fields", nil, admin.TeamEntry{}, 200, admin.Applied{}},
 		{"DELETE /teams/{team}", "removeTeam", forAdmins, "Remove a team with its rules and robots", nil, nil, 200, admin.Applied{}},
 		{"PUT /teams/{team}/rules", "setTeamRules", forTeamAdmins, "Replace the rules of a team",
 			params{switchParam("dry-run", "Only show the changes.")}, admin.TeamRules{}, 200, admin.Applied{}},
@@ -231,7 +236,7 @@ func listMirrorOperations() []operation {
 		{"GET /machines", "listMachines", forAccounts, "List the machines of Kubernetes clusters, and whether the mesh holds the images that they run", nil, nil, 200, admin.MachineList{}},
 		{"POST /machines", "reportMachine", forMachines, "Report what a machine runs", nil, admin.MachineReport{}, 202, emptyObject{}},
 		{"GET /upstreams", "listUpstreams", forAdminsUnlessOpen, "List the upstreams with their state", nil, nil, 200, admin.UpstreamList{}},
-		{"POST /upstreams", "addUpstream", forAdmins, "Add an upstream, or replace its settings", nil, admin.Upstream{}, 201, admin.UpstreamChange{}},
+		{"POST /upstreams", "addUpstream", forAdmins, "Add an upstream, or change its named fields", nil, admin.Upstream{}, 201, admin.UpstreamChange{}},
 		{"PATCH /upstreams", "editUpstream", forAdmins, "Change the named fields of an upstream", params{host}, admin.UpstreamEdit{}, 200, admin.Applied{}},
 		{"DELETE /upstreams", "removeUpstream", forAdmins, "Remove an upstream", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"PUT /upstreams/offline", "setUpstreamOffline", forAdmins, "Set an upstream offline", params{host}, nil, 200, admin.UpstreamChange{}},
@@ -240,7 +245,7 @@ func listMirrorOperations() []operation {
 			params{host, switchParam("force", "Do not check that its syncs have copied everything.")}, nil, 200, admin.UpstreamChange{}},
 		{"DELETE /upstreams/takeover", "undoTakeOver", forAdmins, "Undo a take-over", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"GET /syncs", "listSyncs", forAdminsUnlessOpen, "List the syncs", nil, nil, 200, admin.SyncList{}},
-		{"POST /syncs", "addSync", forAdmins, "Add a sync or replace its settings, and start a run", nil, admin.Sync{}, 201, admin.SyncChange{}},
+		{"POST /syncs", "addSync", forAdmins, "Add a sync or change its named fields, and start a run", nil, admin.Sync{}, 201, admin.SyncChange{}},
 		{"PATCH /syncs", "editSync", forAdmins, "Change the named fields of a sync, and start a run", params{repo}, admin.SyncEdit{}, 200, admin.Applied{}},
 		{"DELETE /syncs", "removeSync", forAdmins, "Remove a sync", params{repo}, nil, 200, admin.SyncChange{}},
 		{"POST /syncs/run", "runSync", forAdmins, "Start a run now", params{repo}, nil, 202, emptyObject{}},
@@ -266,7 +271,7 @@ func listSiteOperations() []operation {
 		}, nil, 200, admin.SitesChanged{}},
 		{"GET /site-resume", "previewResume", forAuditors, "Tell which tags a resume would switch", params{site, labels}, nil, 200, admin.ResumePreview{}},
 		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold or a pause", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
-		{"GET /site-where", "locateImageAtSites", forAuditorsOrPushers, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
+		{"GET /site-where", "locateImageAtSites", forAuditorsOrPushers, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels, recheckParam()}, nil, 200, admin.ImageAtSites{}},
 		{"GET /site-forecast", "forecastCost", forAuditorsOrPushers, "Estimate how much sites will download for images",
 			params{
 				listParam("image", "REPO:TAG or REPO@DIGEST. Name all images of a release.").asRequired(), site, labels,
@@ -306,7 +311,8 @@ func listBackupOperations() []operation {
 	manifest := rawBody{mediaTypes: []string{oci.TypeImage, oci.TypeIndex, "*/*"}, description: "The manifest, with its own media type."}
 	return []operation{
 		{"POST /backup", "createBackup", forAdmins, "Download a backup", params{
-			switchParam("blobs", "Include the blobs."), switchParam("best-effort", "Continue without some blobs; with the operator token, also without a leader."),
+			switchParam("blobs", "Include the blobs. It is on by default, except with unconfirmed."),
+			switchParam("best-effort", "Continue without some blobs; with the operator token, also without a leader."),
 			switchParam("unconfirmed", "With best-effort: count the backup only after POST /backup/confirm."),
 		}, omitted, 200, tarBody("The backup.")},
 		{"GET /transfer", "getTransfer", forAccounts, "Get how far the request has come that the header Flotilla-Transfer names", nil, nil, 200, admin.ResumePoint{}},
@@ -360,7 +366,7 @@ func listWebhookOperations() []operation {
 	name := textParam("name", "The name of the webhook.").asRequired()
 	return []operation{
 		{"GET /webhooks", "listWebhooks", forAdminsUnlessOpen, "List the webhooks, without their secrets", nil, nil, 200, admin.WebhookList{}},
-		{"POST /webhooks", "addWebhook", forAdmins, "Add a webhook, or replace its settings", nil, admin.Webhook{}, 201, admin.WebhookChange{}},
+		{"POST /webhooks", "addWebhook", forAdmins, "Add a webhook, or change its named fields", nil, admin.Webhook{}, 201, admin.WebhookChange{}},
 		{"PATCH /webhooks", "editWebhook", forAdmins, "Change the named fields of a webhook", params{name}, admin.WebhookEdit{}, 200, admin.Applied{}},
 		{"DELETE /webhooks", "removeWebhook", forAdmins, "Remove a webhook", params{name}, nil, 200, admin.WebhookChange{}},
 		{"POST /webhooks/replay", "replayWebhook", forAdmins, "Send events again from the history", params{name}, admin.WebhookReplay{}, 200, admin.WebhookReplayed{}},

@@ -7,7 +7,7 @@
 //	table.go       typed values under one key prefix
 //	secret.go      confidential values in settings, and encrypting them with a new secret
 //	kind.go        a list of settings as a section of the document
-//	replace.go     replacing a setting with a warning of what it loses, and editing some of its fields
+//	edit.go        adding a setting, and changing some of its fields
 //	document.go    the configuration document: all sections in one plan
 //	patterns.go    repository patterns of rules, which are resolved when they are written
 //	unmatched.go   warnings of patterns that match no repository

@@ -91,6 +91,8 @@ func (l Latest) Zones() (some []Place) {
 
 // Mesh is the status of the mesh as one node sees it.
 type Mesh struct {
+	Verdict Verdict
+
 	Outage    *Outage  // nil if all members are up
 	Notes     []Note   // problems first, then informational notes; without those that Outage tells
 	Members   []Member // sorted by name
@@ -104,6 +106,12 @@ type Mesh struct {
 
 	Transfers     []Transfer // running blob transfers, most remaining bytes first
 	MoreTransfers int        // number of transfers omitted from Transfers
+}
+
+// Verdict is the health of the mesh, as the headline of flotilla status has it.
+type Verdict struct {
+	Text  string // "ok", "ok, but degraded" or "not ok"
+	Wrong string // as Note.Wrong, for a title that no note provides; empty if Text is "ok"
 }
 
 // Outage is an admin.Outage in the sentences of a page.
@@ -167,10 +175,10 @@ func (m Mesh) Worst() string {
 	if m.Outage != nil && m.Outage.Wrong != "" {
 		return m.Outage.Wrong
 	}
-	if len(m.Notes) == 0 {
-		return ""
+	if len(m.Notes) > 0 && m.Notes[0].Wrong != "" {
+		return m.Notes[0].Wrong
 	}
-	return m.Notes[0].Wrong
+	return m.Verdict.Wrong
 }
 
 // Member is one node of the mesh.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/faults/rig"
@@ -96,7 +97,9 @@ func (s meshStatus) hasNothingOnlyIn(zone string) bool {
 
 // checkHealthy returns an error unless status shows a whole mesh of so many members.
 func (s meshStatus) checkHealthy(members int) error {
-	if s.Health != "ok" {
+	// The warning of a loss is the health for a week, unless the mesh has another problem.
+	isHealth := func(message string) bool { return strings.HasSuffix(s.Health, message) }
+	if s.Health != "ok" && !slices.ContainsFunc(s.listLossWarnings(), isHealth) {
 		return errors.New("health: " + s.Health)
 	}
 	if len(s.Members) != members || len(s.BrokenLinks) > 0 {

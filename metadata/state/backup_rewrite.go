@@ -24,6 +24,8 @@ type backupRewriter struct {
 
 	bucketRecords []keyValue // still to be written, in key order; see backup_bucket.go
 	isTakeOver    bool
+
+	goal restoredGoal
 }
 
 type keyValue struct{ key, value []byte }
@@ -63,6 +65,9 @@ func newBackupRewriter(backup io.Reader, mesh pebble.Reader, at progress) (*back
 	at.now = backupProgress.now
 	r := &backupRewriter{backup: d, index: at.index}
 	if err := r.writePreamble(mesh, at); err != nil {
+		return nil, err
+	}
+	if err := r.takeDefaultGoal(); err != nil {
 		return nil, err
 	}
 	r.keepOwnBucket()
@@ -164,6 +169,9 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 	}
 	r.writeMeshRecordsBefore(int(key[0]))
 	r.writeFoundingSettingsBefore(key)
+	if isDefaultGoalKey(key) {
+		return r.restoreDefaultGoal(key, value)
+	}
 	if isFoundingSetting(key) {
 		return r.writeSetting(key, value)
 	}
@@ -171,7 +179,7 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 		r.writeMeshConfiguration()
 	}
 	if key[0] == keyCluster && len(r.meshRecords) > 0 && r.meshRecords[0].key[0] == keyCluster {
-		return adoptZoneSettings(&r.meshRecords[0], value)
+		return r.adoptZoneSettings(&r.meshRecords[0], value)
 	}
 	switch keyKinds[key[0]].restoreFrom {
 	case fromBackupOrMesh, fromBackupOrNow:
@@ -191,13 +199,13 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 // has chosen its own. Zones that the mesh lacks are no obstacle: as after the removal of their members, the
 // settings wait for them, and the status warns. A backup with these settings has LevelZones, and so has a mesh
 // that accepts it.
-func adoptZoneSettings(record *keyValue, backupValue []byte) error {
+func (r *backupRewriter) adoptZoneSettings(record *keyValue, backupValue []byte) error {
 	mesh, meshErr := decodeCluster(record.value)
 	backup, err := decodeCluster(backupValue)
 	if err := cmp.Or(meshErr, err); err != nil {
 		return err
 	}
-	mesh.SurviveZone = mesh.SurviveZone || (backup.SurviveZone && mesh.Replicas >= 2)
+	mesh.SurviveZone = r.goal.choose(mesh, backup)
 	mesh.MainZone = cmp.Or(mesh.MainZone, backup.MainZone)
 	record.value = encodeCluster(mesh)
 	return nil

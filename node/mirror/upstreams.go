@@ -101,8 +101,8 @@ func (m *Mirror) upstreamForPeer(ctx context.Context, repo string) (*upstreamCon
 func Check(u admin.Upstream) (admin.Upstream, error) { return upstreams.Normalize(u) }
 
 // Add implements api.UpstreamKeeper.AddUpstream.
-func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
-	result, err := m.upstreams.Add(ctx, actor, u)
+func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream, edit admin.UpstreamEdit) (admin.UpstreamChange, error) {
+	result, err := m.upstreams.Add(ctx, actor, u, edit)
 	return admin.UpstreamChange(result), err
 }
 

@@ -16,7 +16,7 @@ const policyKey = "auth/policy"
 func isBookkeeping(key string) bool {
 	return hasAnyPrefix(key,
 		"auth/roster", "auth/trust/keys/", "session/", "account-use/", "account-author/", "account-removed/",
-		"apply/", "apply-unreadable/", "block-clock/", "retention-progress/", "running/", "running-days/", "~",
+		"apply/", "apply-unreadable/", "block-clock/", "retention-progress/", "running/", "running-days/", "~", "!survive-default",
 		"synced/", "followed/", "upstream-private/", "upstream-deleted/", "edge-usage/", "edge-cost/", "edge-ledger/", "site-pin-versions/",
 		"summary/", "sent/", "run/", "removed/", // site records
 	)

@@ -27,7 +27,11 @@ func (s meshSection) Export(p *settings.Plan) (settings.Content, error) {
 	if err != nil {
 		return settings.Content{}, err
 	}
-	current, err := addKeepReleases(stored.addTo(toMeshSettings(s.catalog.Cluster())), p)
+	isGoalDefault, err := s.catalog.IsGoalDefault()
+	if err != nil {
+		return settings.Content{}, err
+	}
+	current, err := addKeepReleases(stored.addTo(toMeshSettings(s.catalog.Cluster(), isGoalDefault)), p)
 	if err != nil {
 		return settings.Content{}, err
 	}
@@ -50,6 +54,11 @@ func (s meshSection) NewDraft() settings.Draft {
 			if err != nil {
 				return nil, err
 			}
+			isGoalDefault, err := s.catalog.IsGoalDefault()
+			if err != nil {
+				return nil, err
+			}
+			keepsDefaultGoal := isGoalDefault && given.Survive == ""
 			housekeeping, err := s.stageHousekeeping(p, given, src)
 			if err != nil {
 				return nil, err
@@ -60,14 +69,14 @@ func (s meshSection) NewDraft() settings.Draft {
 			if err := stageOpen(p, given, src); err != nil {
 				return nil, err
 			}
-			staged, err := addKeepReleases(housekeeping.addTo(toMeshSettings(wanted)), p)
+			staged, err := addKeepReleases(housekeeping.addTo(toMeshSettings(wanted, keepsDefaultGoal)), p)
 			if err != nil {
 				return nil, err
 			}
 			if staged, err = addOpen(staged, p); err != nil {
 				return nil, err
 			}
-			return describeMeshSettings(staged), s.stageCluster(p, src, current, wanted)
+			return describeMeshSettings(staged), s.stageCluster(p, src, current, wanted, isGoalDefault)
 		},
 	}
 }
@@ -127,19 +136,25 @@ func checkCopiesForZoneSurvival(c metadata.Cluster, src *settings.Source) error 
 
 // stageCluster stages a change of the cluster settings in which wanted differs from current. It adds and
 // validates one field at a time, so that an error points to that field's line in the document.
-func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, current, wanted metadata.Cluster) error {
-	if err := checkCopiesForZoneSurvival(wanted, src); err != nil {
-		return err
+func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, current, wanted metadata.Cluster, isGoalDefault bool) error {
+	// Stating the goal ends the default, even with the value that is in effect. The default itself gives way to copies.
+	isGoalStated := src.Has("settings.survive")
+	changesGoal := isGoalStated && (isGoalDefault || current.SurviveZone != wanted.SurviveZone)
+	if isGoalStated || !isGoalDefault {
+		if err := checkCopiesForZoneSurvival(wanted, src); err != nil {
+			return err
+		}
 	}
+
 	var cc metadata.ClusterChange
 	for _, field := range []struct {
 		name      string
 		isChanged bool
 		add       func()
 	}{
-		{"survive", current.SurviveZone && !wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
+		{"survive", changesGoal && !wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
 		{"copies", current.Replicas != wanted.Replicas, func() { cc.Replicas = &wanted.Replicas }},
-		{"survive", !current.SurviveZone && wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
+		{"survive", changesGoal && wanted.SurviveZone, func() { cc.SurviveZone = &wanted.SurviveZone }},
 		{"mainZone", current.MainZone != wanted.MainZone, func() { cc.MainZone = &wanted.MainZone }},
 		{"keepUntagged", current.UntaggedAfter != wanted.UntaggedAfter, func() { cc.UntaggedAfter = &wanted.UntaggedAfter }},
 	} {
@@ -162,9 +177,13 @@ func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, curren
 	return err
 }
 
-func toMeshSettings(c metadata.Cluster) admin.MeshSettings {
+// toMeshSettings omits a default goal, so that applying an export does not state it.
+func toMeshSettings(c metadata.Cluster, isGoalDefault bool) admin.MeshSettings {
 	m := admin.MeshSettings{Copies: c.Replicas, Survive: admin.SurviveNode, MainZone: c.MainZone, KeepUntagged: formatRetention(c.UntaggedAfter)}
-	if c.SurviveZone {
+	switch {
+	case isGoalDefault:
+		m.Survive = ""
+	case c.SurviveZone:
 		m.Survive = admin.SurviveZone
 	}
 	return m
@@ -178,7 +197,11 @@ func formatRetention(d time.Duration) string {
 }
 
 func describeMeshSettings(m admin.MeshSettings) []string {
-	lines := []string{fmt.Sprint("setting: copies ", m.Copies), "setting: survive " + m.Survive, "setting: keepUntagged " + m.KeepUntagged}
+	lines := []string{fmt.Sprint("setting: copies ", m.Copies)}
+	if m.Survive != "" {
+		lines = append(lines, "setting: survive "+m.Survive)
+	}
+	lines = append(lines, "setting: keepUntagged "+m.KeepUntagged)
 	if m.MainZone != "" {
 		lines = append(lines, "setting: mainZone "+m.MainZone)
 	}

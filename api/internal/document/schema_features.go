@@ -38,7 +38,7 @@ func describeSyncSection(check func(admin.Sync) error) sectionSchema {
 		"syncs.tags":        {Text: "Tag patterns. The default is all tags."},
 		"syncs.excludeTags": {Text: "Patterns of tags to leave out."},
 		"syncs.semver":      {Text: `A range of versions, such as ">=1.25, <2".`},
-		"syncs.newest":      {Text: "Copy only this many of the highest versions of each repository."},
+		"syncs.newest":      {Text: "Copy only this many of the highest versions of each repository, and the highest that is no pre-release."},
 		"syncs.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
 		"syncs.every":       {Text: "Interval between runs. The default is 6h."},
 		"syncs.hours":       {Text: "When the sync may run, in UTC, such as 22:00-06:00."},
@@ -70,7 +70,7 @@ func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
 		"sitePins.tag":         {Text: "A tag pattern, or a digest. The default is all tags."},
 		"sitePins.attachments": {Text: "The kinds of attachments to replicate: signature, attestation, sbom, provenance and other, or none. The default is all."},
 		"sitePins.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
-		"sitePins.newest":      {Text: "Hold only this many of the most recently pushed tags of each repository, and the highest version if lower ones have displaced it."},
+		"sitePins.newest":      {Text: "Hold only this many of the most recently pushed tags of each repository, the highest version, and the highest without a suffix."},
 		"sitePins.together":    {Text: "Switch all tags of the pin atomically, when the site has all their images."},
 	})
 }
@@ -170,7 +170,7 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 	return newValueSchema("settings", check, map[string]settings.FieldDoc{
 		"settings":                 {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
 		"settings.copies":          {Text: "Replication factor: the number of copies of each blob, from 1 to 15."},
-		"settings.survive":         {Text: "The failure that an acknowledged push must survive: of a node, or of a whole zone.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
+		"settings.survive":         {Text: "The failure that an acknowledged push must survive: of a node, or of a whole zone. The default is zone while three zones may vote.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
 		"settings.mainZone":        {Text: `The preferred zone of the Raft leader; "" for none.`},
 		"settings.keepDeleted":     {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
 		"settings.open":            {Text: "Whether every client may pull, push and delete while the mesh has no accounts."},

@@ -312,7 +312,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} found damaged blobs on its disk. It replaces them from other nodes.'
           description: The log of the node names the files, and that of the kernel the errors of the disk.
-          remedy: 'Replace the disk: "flotilla drain" moves the blobs to other nodes first.'
+          remedy: 'Replace the disk: "flotilla drain" moves the blobs to other nodes, and removes this one permanently.'
       - alert: FlotillaPushesRefused
         expr: sum by (job) (increase(flotilla_pushes_short_total[15m])) > 0
         for: 15m
@@ -387,7 +387,7 @@ groups:
         annotations:
           summary: The last backup of the mesh was taken {{ $value | humanizeDuration }} ago.
           description: The log of the machine that runs "flotilla backup" shows why it stopped.
-          remedy: Run "flotilla backup --with-blobs" or "--incremental", and repair the job that does. The alert needs a first backup. Later ones count only with blobs.
+          remedy: Run "flotilla backup", and repair the job that does. The alert needs a first backup. Later ones count only with blobs.
       - alert: FlotillaBucketNotSaved
         expr: max by (job) (max_over_time(flotilla_warnings{code="bucket-saves"}[5m])) > 0
         for: 30m

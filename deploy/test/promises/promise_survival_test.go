@@ -63,7 +63,7 @@ type forecast struct {
 }
 
 func readForecast(status admin.Status, place string) forecast {
-	isSafe := func(onlyThere *int64) bool { return status.Health == "ok" && onlyThere != nil && *onlyThere == 0 }
+	isSafe := func(onlyThere *int64) bool { return claimsService(status) && onlyThere != nil && *onlyThere == 0 }
 	for _, z := range status.ZoneStatus {
 		if z.Name == place {
 			return forecast{claimSurvivesZone, z.PushesSurvive || z.MayLosePushes, isSafe(z.OnlyHere)}

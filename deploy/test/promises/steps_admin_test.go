@@ -90,11 +90,22 @@ func (w *world) collectGarbage(ctx context.Context, s step) error {
 	return errorOf(w.nodeAt(s.at).admin.PurgeDeleted(ctx))
 }
 
-// setGoal sets "survive node" or "survive zone".
+func (s step) keepsDefaultGoal() bool { return s.action == "survive" && s.how == "default" }
+
+// setGoal sets "survive node" or "survive zone". With how=default, the centre must have the latter by itself.
 func (w *world) setGoal(ctx context.Context, s step) error {
 	if err := w.healCentre(ctx); err != nil {
 		return err
 	}
+	if s.keepsDefaultGoal() {
+		return require(ctx, func() error {
+			if err := w.settle(ctx); err != nil || w.isGoalZone {
+				return err
+			}
+			return errors.New("the default goal is not zone")
+		})
+	}
+
 	for n, c := range w.confirmed {
 		c.isInTwoZones = c.isInTwoZones && s.how == admin.SurviveZone
 		w.confirmed[n] = c

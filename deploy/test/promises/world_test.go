@@ -280,6 +280,10 @@ func (w *world) start(ctx context.Context, steps script) error {
 		}
 	}
 	err := w.foundCentre(ctx)
+	if err == nil && len(w.centre) > 1 && !slices.ContainsFunc(steps, step.keepsDefaultGoal) {
+		// Most scripts need pushes that are confirmed in one zone, until they state another goal.
+		err = require(ctx, func() error { return w.setGoal(ctx, step{how: admin.SurviveNode}) })
+	}
 	if err == nil {
 		err = require(ctx, func() error { return w.addRobot(ctx) }, func() error {
 			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`,

@@ -42,7 +42,7 @@ boot_machines() {
 
 start_hub() {
   local image
-  spawn hub-node on hub "$flotilla" serve --data "$lab/hub/data" --listen :443 --tls-cert "$work/hub.crt" --tls-key "$work/hub.key"
+  spawn hub-node on hub "$flotilla" serve --open --data "$lab/hub/data" --listen :443 --tls-cert "$work/hub.crt" --tls-key "$work/hub.key"
   await 60 on hub curl -sf --cacert "$work/hub-authority.crt" 'https://registry-1.docker.io/readyz?write'
   for image in alpine:latest alpine:3 busybox:latest; do
     on hub skopeo copy --quiet "oci:$work/${image%:*}:v1" "docker://registry-1.docker.io/library/$image"

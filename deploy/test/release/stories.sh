@@ -60,7 +60,7 @@ story_machines() {
   crane auth login "${public[1]}" -u ann --password-stdin <<<'a long password'
   crane push "$work/app" "${public[1]}/team/app:v1"
   says '^team/app .* ann$' "$flotilla" images
-  "$flotilla" backup --with-blobs "$work/backup.tar"
+  "$flotilla" backup "$work/backup.tar"
   mesh_stop
   mesh_start
   manage restore --yes "$work/backup.tar"

@@ -27,6 +27,7 @@ type Catalog interface {
 	Restore(ctx context.Context, r io.Reader, placed time.Time) error
 	CheckRestorable() error
 	Cluster() metadata.Cluster
+	IsGoalDefault() (bool, error)
 	SetReplicas(ctx context.Context, actor string, n int) error
 	SetPolicy(ctx context.Context, p metadata.Policy) error
 	ViewTags(fn func(*metadata.TagView) error) error

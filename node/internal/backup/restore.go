@@ -78,6 +78,7 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 	}
 	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
 	load := a.cfg.Catalog.Restore
+	isTakeOver := false
 	for archive := tar.NewReader(r); ; {
 		header, err := archive.Next()
 		switch {
@@ -91,6 +92,9 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 			if err := a.renewPendingBlobsIfDue(ctx, &pending); err != nil {
 				return nil, err
 			}
+			if restored.Blobs == 0 && !isBestEffort && !isTakeOver {
+				load = a.requireHeldBlobs(load, header.Size)
+			}
 			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
 			entry := &lastEntryReader{archive: archive, source: r, remaining: header.Size}
 			if err := a.restoreMetadata(ctx, load, entry, pending.usedSince, &restored); err != nil {
@@ -98,6 +102,7 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 			}
 			return restored, nil
 		case header.Name == admin.BackupTakeOverEntry:
+			isTakeOver = true
 			if load, err = a.readTakeOver(archive); err != nil {
 				return nil, err
 			}
@@ -170,7 +175,7 @@ func (a *Archiver) restoreMetadata(ctx context.Context, load metadataLoader, ent
 		if err := a.adoptSettings(ctx, original); err != nil { // the warnings name the settings
 			a.cfg.Log.Warn("a setting of the backup is not restored", "error", err)
 		}
-		warnings = describeSettingDifferences(original, a.cfg.Catalog.Cluster())
+		warnings = a.compareSettings(original)
 	}
 	if a.cfg.AfterRestore != nil {
 		warnings = append(warnings, a.cfg.AfterRestore(ctx)...)

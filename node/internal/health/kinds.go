@@ -100,6 +100,7 @@ const (
 	TLSReload          Code = "tls-reload"
 	AuditLog           Code = "audit-log"
 	LogStalled         Code = "log-stalled"
+	SettingUnknown     Code = "setting-unknown"
 	ClockSkew          Code = "clock-skew"
 	LevelHeld          Code = "level-held"
 )
@@ -204,7 +205,7 @@ var Kinds = []Kind{
 	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus},
 	{Code: Pins, Severity: warning, Scope: wholeMesh, Summary: "a pin needs attention", More: seePins},
 	{Code: PinMembersDown, Severity: info, Scope: wholeMesh, Summary: "members are down in a zone that has pins", More: seePins},
-	{Code: BlockedRunning, Severity: warning, Scope: wholeMesh, Summary: "a blocked image still runs", More: seeBlocks},
+	{Code: BlockedRunning, Severity: critical, Scope: wholeMesh, Summary: "a blocked image still runs", More: seeBlocks},
 	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some images that Kubernetes runs are not stored in the mesh", More: seeMachines},
 	{Code: MachinesBypass, Severity: warning, Scope: wholeMesh, Summary: "some Kubernetes nodes bypass the mesh", More: seeMachines},
 	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some Kubernetes nodes pull through the mesh", More: seeMachines},
@@ -244,6 +245,7 @@ var Kinds = []Kind{
 	{Code: SecretRotation, Severity: warning, Scope: wholeMesh, Summary: "a rotation of the mesh's secret is not finished", More: seeSecrets},
 	{Code: TLSReload, Severity: warning, Scope: node, Summary: "new TLS files cannot be loaded", More: seeStatus},
 	{Code: LogStalled, Severity: warning, Scope: node, Summary: "the node's log output is blocked", More: seeStatus},
+	{Code: SettingUnknown, Severity: warning, Scope: node, Summary: "a setting of the node has an unknown name", More: seeStatus},
 	{Code: AuditLog, Severity: warning, Scope: node, Summary: "the audit log cannot be written or reopened", More: seeStatus},
 	{Code: ClockSkew, Severity: warning, Scope: wholeMesh, Summary: "a clock is wrong", More: seeNodes},
 	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "--feature-level keeps the upgrade from finishing", More: seeNodes},

@@ -35,7 +35,7 @@ func (k Kind) Remedy() string {
 	case DiskLow:
 		return "add disk space or nodes, or delete images; flotilla space shows what uses the space"
 	case DiskFailing:
-		return "stop the node and check its file system, disk and memory; to replace the disk, first run flotilla drain, or back up a lone node"
+		return "stop the node and check its file system, disk and memory; to replace the disk, first remove the node with flotilla drain, or back up a lone node"
 	case DrainWaiting:
 		return "wait while members copy; start or remove those that do not answer, and add disk space or nodes for those without room; " +
 			"flotilla drain --cancel NODE ends the drain"
@@ -48,6 +48,8 @@ func (k Kind) Remedy() string {
 	case NoQuorum:
 		return "start or reconnect the voters that are down; if a whole zone is lost, make sure that it is switched off, " +
 			"then run flotilla failover --to ZONE; if other voters are lost permanently, fail over as flotilla recover --help describes"
+	case SettingUnknown:
+		return "correct or remove the name in the node's file or environment, and restart the node"
 	case TLSReload:
 		return "correct the file that the node's log names; the node needs no restart"
 	case SecretsStolen:
@@ -73,7 +75,7 @@ func (k Kind) Remedy() string {
 	case MembersDown, PinMembersDown, RepairBlocked:
 		return "start the members, or remove those that will not return with flotilla remove"
 	case MemberSlow:
-		return "repair its disk or link, or take it out of service with flotilla drain"
+		return "repair its disk or link, or remove it from the mesh permanently with flotilla drain"
 	case MemberSilent:
 		return "check its CPU limit, memory, open files and link, and read its log; keep clients away from it until it answers"
 	case MeshOfTwo:
@@ -107,7 +109,7 @@ func (k Kind) Remedy() string {
 	case Placement:
 		return "start or add nodes in the zone or failure domain that lacks them, or correct --failure-domain or the setting main-zone"
 	case VoterPlacement:
-		return "remove --voter=false from more members, or add nodes until three zones have about the same number; the mesh then chooses better voters automatically"
+		return "remove --voter=false from more members, or add nodes that store blobs; the mesh then chooses better voters automatically"
 	case Quotas:
 		return "delete images or raise the quota with flotilla quota set, or correct its patterns; flotilla quota list shows the usage"
 	case MetadataMismatch:

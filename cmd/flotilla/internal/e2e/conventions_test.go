@@ -129,7 +129,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"drain n1 --cancel --dry-run", 0, "would stay in the mesh", `"preview"`},
 		{"drain n1 --cancel", 0, "n1 is in service", `"state":"in"`},
 		{"remove n1", commands.ExitFailed, "add --yes", ""},
-		{"remove n1 --dry-run --yes", 0, "The node is up", `"preview"`},
+		{"remove n1 --dry-run --yes", commands.ExitFailed, "the only member", ""},
 		{"remove app:v1", commands.ExitFailed, "flotilla rm removes images", ""},
 		{"rm n1", commands.ExitUsage, "use flotilla remove", ""},
 		{"secret status", 0, "no action is needed", `"open":[]`},
@@ -227,7 +227,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook replay ci --from 1000000", 0, "has no event", `"events":0`},
 		{"webhook replay ci --since yesterday", commands.ExitUsage, "neither a duration", ""},
 		{"webhook replay ci", commands.ExitUsage, "either --since or --from", ""},
-		{"webhook add ci --dry-run", 0, "drops repositories [team/**]", `"preview"`},
+		{"webhook add ci --dry-run", 0, "would be saved", `"preview"`},
 		{"webhook list", 0, "team/**", `"repositories":["team/**"]`},
 		{"webhook test ci", 0, "the receiver answered 200", `"delivered":true`},
 		{"webhook status", 0, "ci ", `"signed":true`},
@@ -240,18 +240,18 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook test ci", commands.ExitFailed, "no webhook", ""},
 
 		{"apply --dry-run -f " + document, 0, "warning: only accounts that may pull a.example/**", "may pull a.example/**"},
-		{"policy apply --dry-run -f " + document + " extra", 0, "takes no arguments, and ignores", "{"},
-		{"policy get extra", 0, "takes no arguments, and ignores", "{"},
+		{"policy apply --dry-run -f " + document + " dry-run", commands.ExitUsage, "takes no arguments", ""},
+		{"policy get extra", commands.ExitUsage, "takes no arguments", ""},
 		{"get extra", commands.ExitUsage, "takes no arguments", ""},
 		{"get", 0, "revision", "{"},
 		{"policy get", 0, "revision", "{"},
-		{"upstream add a.example --offline --user ann --password-stdin --check-after 1d", 0, "warning: anybody who reaches", `"warnings"`},
+		{"upstream add a.example --offline --user ann --password-stdin --check-after 1d", 0, "a.example", `"everywhere"`},
 		{"upstream set a.example --deny secret/** --password-stdin", 0, "username ann, deny [secret/**], checkAfter 24h0m0s, offline true", `"changes":"- upstream`},
 		{"upstream set a.example --url https://b.example", commands.ExitFailed, "not sent to another server", ""},
 		{"upstream set a.example --user bob --deny=", 0, "warning: this widens access", `username bob`},
 		{"upstream set a.example --username ann", 0, "+ upstream: a.example, username ann, checkAfter", `"everywhere":true`},
 		{"upstream set b.example --offline", commands.ExitFailed, "not mirrored", ""},
-		{"upstream add a.example --offline --dry-run", 0, "drops username ann", `"preview"`},
+		{"upstream add a.example --offline --dry-run", 0, "would be saved", `"preview"`},
 		{"upstream list", 0, "ann", `"checkAfterSeconds":86400`},
 		{"upstream offline a.example", 0, "is offline", `"everywhere":true`},
 		{"upstream online b.example", commands.ExitFailed, "b.example", ""},
@@ -303,7 +303,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"team rules set shop -f " + document, commands.ExitFailed, "unknown field", ""},
 		{"access check ci pull shop/api", 0, "allowed: rule 1 of the team shop", `"team":"shop","rule":1`},
 		{"access check ci write shop/api", commands.ExitUsage, "pull, push, delete or list", ""},
-		{"team add shop --dry-run", 0, "drops admins [ann]", `"preview"`},
+		{"team add shop --dry-run", 0, "would be saved", `"preview"`},
 		{"team list", 0, "shop", `"folder":"shop"`},
 		{"team remove shop", commands.ExitFailed, "add --yes", ""},
 		{"team remove shop --dry-run --yes", 0, "with 1 rule and 0 robots", `"preview"`},
@@ -352,6 +352,9 @@ func TestConventionRowsAreComplete(t *testing.T) {
 
 	// Its dry run succeeds only after the loss of a zone, as in TestRemediesEndTheirWarnings.
 	others = append(others, "failover")
+
+	// Its dry run succeeds only in a mesh of several nodes.
+	others = append(others, "remove")
 
 	root, hasRow, hasDryRun := commands.Root(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
 	for _, row := range conventionRows("", "") {

@@ -42,9 +42,7 @@ func TestTerminalAsksBeforeAnythingIsDropped(t *testing.T) {
 	apply := func(document string) string { return "apply -f " + n.saveFile(document) }
 	before := n.run("get --all").stdout
 	for _, row := range [][2]string{
-		{apply(`anonymous: {pull: [app]}`), "this removes all access rules (for ci)"},
-		{apply(`immutable: [{repositories: [app], tags: [v1]}]`), "this removes all access rules"},
-		{apply(ciRule), "this removes anonymous pulls of app"},
+		{apply(`anonymous: {}`), "- anonymous: pull app"},
 		{apply(`robots: [{name: first, admin: true}]`), "this removes the robot ci"},
 		{apply(`{rules: [], anonymous: {pull: [app]}}`), "- rule: who [ci]"},
 		{apply(`syncs: []`), "- sync"},
@@ -123,7 +121,7 @@ func TestPipedDocumentAsksAtThePromptButNotInAScript(t *testing.T) {
 	t.Parallel()
 	n := startNodeWithCI(t)
 	s := startBash(t, n)
-	const line = "echo 'anonymous: {pull: [app]}' | flotilla apply -f -\n"
+	const line = "echo 'rules: []' | flotilla apply -f -\n"
 	if shown := s.typeUntil(line, "Proceed|prompt>"); !strings.HasSuffix(shown, "Proceed") {
 		t.Fatalf("no question: %s", shown)
 	}
@@ -132,7 +130,7 @@ func TestPipedDocumentAsksAtThePromptButNotInAScript(t *testing.T) {
 	s.typeUntil("n\n", "prompt>")
 	n.run("access check ci push team/app")
 	script := "flotilla team add pos --admin ci; flotilla team add pos; flotilla apply -f " + n.saveFile("teams: []") + "; " + line
-	if shown := s.typeUntil("bash "+n.saveFile(script)+"\n", "Proceed|prompt>"); strings.HasSuffix(shown, "Proceed") || !strings.Contains(shown, "this removes all access rules") {
+	if shown := s.typeUntil("bash "+n.saveFile(script)+"\n", "Proceed|prompt>"); strings.HasSuffix(shown, "Proceed") || !strings.Contains(shown, "- rule: who [ci]") {
 		t.Errorf("in a script: %s", shown)
 	}
 }

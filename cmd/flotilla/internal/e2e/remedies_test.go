@@ -346,7 +346,7 @@ func listUntestedRemedies() map[string][]string {
 			"secret-rotation", "metadata-unwritable", "upstream-down", "unclassified", "member-duplicate", "mesh-of-two", "zone-spelling",
 			"issuer-keys", "node-accounts", "node-token-server", "token-server", "audit-log", "blocked-names", "clock-skew", "level-held",
 			"metadata-mismatch", "metadata-waiting", "metadata-outdated", "leader-refused", "stray-node",
-			"pulls-failing", "pushes-failing", "disk-unwritable", "member-silent",
+			"pulls-failing", "pushes-failing", "disk-unwritable", "member-silent", "setting-unknown",
 		},
 		"the command only shows details, and changes nothing": {
 			"metadata-resync", "blobs-uncounted", "blobs-short", "blobs-in-one-zone", "blobs-unavailable", "pin-blobs-missing", "disk-full",

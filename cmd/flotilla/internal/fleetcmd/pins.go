@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"reflect"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -119,20 +120,37 @@ func pinAddCommand() *cobra.Command {
 		}
 		change := cli.Proposal[admin.PinChange]{Preview: "The pin " + name + " would be saved."}
 		if f.isForSites() {
-			p := f.sitePin()
-			p.Platforms = platforms
-			p.Newest = newest
-			p.Together = together
-			p.Attachments = attachments
-			change.Send = func(mesh *client.Client) (admin.PinChange, error) { return mesh.AddSitePin(c.Context(), p) }
+			edit := admin.SitePinEdit{
+				Platforms:   frame.ListIfGiven(c, "platform", platforms),
+				Newest:      frame.IfGiven(c, "newest", newest),
+				Together:    frame.IfGiven(c, "together", together),
+				Attachments: frame.ListIfGiven(c, "attachments", attachments),
+				Names:       frame.IfGiven(c, "images", f.pin.Names),
+			}
+			proposal := proposeSitePin(f.sitePin(), edit)
+			if !c.Flags().Changed("strict") {
+				if err := requireImagesThatReplaceOthers(c, r.Client(), proposal); err != nil {
+					return err
+				}
+			}
+
+			change.Send = func(mesh *client.Client) (admin.PinChange, error) {
+				return mesh.AddOrEditSitePin(c.Context(), f.sitePin(), edit)
+			}
 			change.ReportLosses = func(isPreview bool) (bool, error) {
-				return frame.ReportSiteLosses(c, r.Client(), admin.SiteProposal{AddPin: &p}, isPreview)
+				return frame.ReportSiteLosses(c, r.Client(), proposal, isPreview)
 			}
 		} else {
-			if err := setZonePinOptions(&f.pin, copies, platforms); err != nil {
-				return err
+			if copies < 1 {
+				return cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
 			}
-			change.Send = func(mesh *client.Client) (admin.PinChange, error) { return mesh.AddPin(c.Context(), f.pin) }
+			edit := admin.PinEdit{
+				Platform: frame.IfGiven(c, "platform", strings.Join(platforms, ",")),
+				Copies:   frame.IfGiven(c, "copies", copies),
+			}
+			change.Send = func(mesh *client.Client) (admin.PinChange, error) {
+				return mesh.AddOrEditPin(c.Context(), f.pin, edit)
+			}
 		}
 		done, err := change.Submit(c, confirm, asJSON)
 		if err != nil {
@@ -145,14 +163,16 @@ func pinAddCommand() *cobra.Command {
 	f.addFlags(c)
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
-patterns or image list name is replaced, and omitted flags return to their defaults.
-The command shows what that would remove, and on a terminal asks for confirmation.`
+patterns or image list name is changed. If sites would lose tags, the command shows them,
+and on a terminal asks for confirmation.
+
+` + frame.AddHelp
 	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that store each blob; with 2, the zone still serves the images while one of its nodes is down")
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
 	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, "+
 		"and always the highest version and the highest without a suffix (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin atomically, once the site has downloaded all their images")
-	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked")
+	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked (default: only if one is absent, and sites would lose tags)")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
 	c.Example = `  flotilla pin add --zone lisbon --repo 'base/**' --copies 2
   flotilla pin add --zone oslo --repo pos/terminal --tag 'v2.*'
@@ -162,15 +182,16 @@ The command shows what that would remove, and on a terminal asks for confirmatio
 	return c
 }
 
-func setZonePinOptions(p *admin.Pin, copies int, platforms []string) error {
-	if copies < 1 {
-		return cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
+// proposeSitePin describes the change of pin add for the preview of what sites lose.
+func proposeSitePin(pin admin.SitePin, edit admin.SitePinEdit) admin.SiteProposal {
+	pin = edit.Apply(pin)
+	proposal := admin.SiteProposal{AddPin: &pin}
+
+	// A node of version 0.10.0 warns of the field, so it is sent only if the edit clears something.
+	if !reflect.DeepEqual(edit, admin.EditOf[admin.SitePinEdit](pin)) {
+		proposal.AddPinEdit = &edit
 	}
-	p.Platform = strings.Join(platforms, ",")
-	if copies > 1 {
-		p.Copies = copies
-	}
-	return nil
+	return proposal
 }
 
 func pinRemoveCommand() *cobra.Command {

@@ -9,19 +9,20 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
-// requireImagesThatReplaceOthers returns an error if the list of p takes tags from sites, and names an image that the
+// requireImagesThatReplaceOthers returns an error if the proposed list takes tags from sites, and names an image that the
 // mesh lacks. The sites would delete the old version of a service, and get no new one.
-func requireImagesThatReplaceOthers(c *cobra.Command, mesh *client.Client, p admin.SitePin) error {
-	if p.Names == "" {
+func requireImagesThatReplaceOthers(c *cobra.Command, mesh *client.Client, proposal admin.SiteProposal) error {
+	names := proposal.AddPin.Names
+	if names == "" {
 		return nil
 	}
 
-	losses, err := mesh.PreviewSiteLosses(c.Context(), admin.SiteProposal{AddPin: &p})
+	losses, err := mesh.PreviewSiteLosses(c.Context(), proposal)
 	if err != nil || losses.Sites == 0 {
 		return err
 	}
 
-	checked, err := mesh.CheckImages(c.Context(), p.Names)
+	checked, err := mesh.CheckImages(c.Context(), names)
 	if err != nil {
 		return err
 	}

@@ -268,7 +268,9 @@ with the node; flotilla broken then lists their images.`,
 			loss := describeSoleCopies(member) + describeBucketInRemoval(bucket)
 			if !confirm.Yes {
 				if confirm.DryRun {
-					cli.WarnIfRefused(c, func(mesh *client.Client) error { return mesh.RemoveMember(c.Context(), member.Name) })
+					if err := r.Client().DryRun().RemoveMember(c.Context(), member.Name); err != nil {
+						return err
+					}
 				}
 				return confirm.StopWithPreview(c, asJSON, loss+"\n"+describeNodeRemoval(c, member))
 			}

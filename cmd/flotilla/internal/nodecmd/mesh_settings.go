@@ -59,16 +59,11 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 		keep = s.UntaggedAfter.Round(time.Second).String() // scripts read this form
 	}
 
-	survive := "node (pushes need no copy in a second zone)"
-	if s.Survive == admin.SurviveZone {
-		survive = "zone (a push is acknowledged once two zones have stored it)"
-	}
-
 	rows := []string{
 		fmt.Sprintf("copies         %d of each blob (replication factor)", s.Replicas),
 		fmt.Sprintf("keep-untagged  %s; how long images without a tag are kept", keep),
 		fmt.Sprintf("allow-sparse   %v; whether a manifest may be pushed before its blobs (fixed when the mesh was created)", s.AllowSparse),
-		"survive        " + survive,
+		"survive        " + formatSurvivalGoal(s),
 		fmt.Sprintf("main-zone      %s (preferred zone of the Raft leader)", cmp.Or(s.MainZone, "not set")),
 	}
 	rows = append(rows, fmt.Sprintf("open           %v; whether every client may pull, push and delete without an account", s.Open))
@@ -114,7 +109,8 @@ copies NUMBER
 survive node|zone
   The failure that an acknowledged push must survive. With zone, the voters are spread
   over the zones, and a push is acknowledged only when two zones have stored it. The
-  default is node.
+  default is zone while three zones may vote, two of them store blobs, and copies is
+  at least 2, and otherwise node. Meshes from 0.10.0 or earlier keep their goal.
 
 main-zone ZONE
   The preferred zone of the Raft leader, and of the voters unless they are spread over

@@ -26,7 +26,7 @@ func RecoverCommand() *cobra.Command {
 If a whole zone is lost and another survives, use flotilla failover, which stops no node.
 
 1. Make sure that the lost nodes stay off: if they are only disconnected, they keep
-confirming pushes. Run flotilla backup. Then stop all remaining nodes.
+confirming pushes. Run flotilla backup --with-blobs=false FILE. Then stop all remaining nodes.
 
 2. Run this command without --yes on each of them, and compare the "log" lines.
 

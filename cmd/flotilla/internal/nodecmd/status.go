@@ -172,6 +172,9 @@ func printStatus(out io.Writer, s admin.Status) error {
 	if s.Votes.Summary != "" { // a node that knows no voter yet has none
 		fmt.Fprintf(out, "votes    %s\n", s.Votes.Summary)
 	}
+	if len(s.ZoneStatus) > 0 {
+		fmt.Fprintf(out, "survive  %s\n", formatSurvivalGoal(s.Cluster))
+	}
 	if s.Running != nil {
 		fmt.Fprintf(out, "running  %s\n", s.Running)
 	}

@@ -34,8 +34,8 @@ members, and needs that mesh's secret.
 
 Each flag can also be set in the environment, --peer-listen as
 FLOTILLA_PEER_LISTEN, or in a YAML file named by --config, as "peer-listen: :5001".
-The command line takes precedence, then the environment. To check all settings,
-run flotilla config validate.
+The command line takes precedence, then the environment. An unknown key or a misspelt
+variable stops a node's first start. To check all settings, run flotilla config validate.
 
 On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS files again.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
@@ -53,6 +53,9 @@ On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS fi
 			cfg.LogDrops = stderr.ReadDrops
 			for _, u := range unknown {
 				cfg.Log.Warn("a setting has no effect", "reason", u.String())
+				if !u.mayBeForeign {
+					cfg.UnknownSettings = append(cfg.UnknownSettings, u.String())
+				}
 			}
 			for _, mistake := range mistakes {
 				cfg.Log.Warn("a setting is probably a mistake", "reason", mistake)
@@ -83,7 +86,7 @@ On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS fi
 
 // completeConfig sets the fields of cfg that have no flag, and runs the checks that node.Config cannot make
 // itself. Both serve and config validate call it. The returned mistakes are values that released versions
-// accept but that are probably unintended: only config validate --strict refuses them.
+// accept but that are probably unintended: only config validate refuses them.
 func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *cli.LogOptions, logTo io.Writer) (mistakes []error, err error) {
 	if cfg.Replicas == 0 { // node.Config would take 0 as the default
 		return nil, cli.NewUsageError(errors.New("--replicas 0: must be from 1 to 15"))

@@ -44,11 +44,12 @@ func syncAddCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add IMAGE|PATTERN | --all HOST",
-		Short: "Add a sync, or replace its settings",
-		Long: `Add a sync and start it, or replace the settings of an existing one. Omitted flags
-return to their defaults; flotilla sync set keeps them. Add the upstream first, with
+		Short: "Add a sync, or change its settings",
+		Long: `Add a sync, or change an existing one, and start it. Add the upstream first, with
 flotilla upstream add. A pattern requires an upstream that lists its repositories, which
 Docker Hub does not.
+
+` + frame.AddHelp + `
 
 A tag is copied if it matches --tag, does not match --exclude-tag, and is in the range
 of --semver. --newest then keeps the highest versions of each repository. Both leave
@@ -66,6 +67,7 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			return cli.OneArgument("image, pattern or --all HOST")(c, args)
 		},
 		RunE: func(c *cobra.Command, args []string) error {
+			edit := readSyncEdit(c, s)
 			if all == "*" {
 				s.Repo = "**"
 			} else if all != "" {
@@ -76,11 +78,14 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			} else if s.Repo = args[0]; strings.Contains(s.Repo, "@") {
 				return cli.NewUsageError(errors.New("a digest always names the same image: pull it once, or name a tag"))
 			} else if name, tag, found := frame.CutTag(s.Repo); found {
-				s.Repo, s.Tags = name, append(s.Tags, tag)
+				s.Repo = name
+				edit.Tags = append(edit.Tags, tag)
 			}
 			done, err := cli.Proposal[admin.SyncChange]{
 				Preview: "The sync " + s.Repo + " would be saved.",
-				Send:    func(mesh *client.Client) (admin.SyncChange, error) { return mesh.AddSync(c.Context(), s) },
+				Send: func(mesh *client.Client) (admin.SyncChange, error) {
+					return mesh.AddOrEditSync(c.Context(), s.Repo, edit)
+				},
 			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
@@ -90,7 +95,7 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, cli.LossesYesUsage)
+	confirm.AddFlags(c, cli.UnusedYesUsage)
 	c.Flags().StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
 	addSyncFlags(c, &s)
 	return c
@@ -111,6 +116,20 @@ func addSyncFlags(c *cobra.Command, s *admin.Sync) {
 	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
 }
 
+// readSyncEdit converts the flags that were given to c, whose values are in s, to the changes for a sync.
+func readSyncEdit(c *cobra.Command, s admin.Sync) admin.SyncEdit {
+	return admin.SyncEdit{
+		Tags:        frame.ListIfGiven(c, "tag", s.Tags),
+		ExcludeTags: frame.ListIfGiven(c, "exclude-tag", s.ExcludeTags),
+		Platforms:   frame.ListIfGiven(c, "platform", s.Platforms),
+		Semver:      frame.IfGiven(c, "semver", s.Semver),
+		Newest:      frame.IfGiven(c, "newest", s.Newest),
+		Every:       frame.IfGiven(c, "every", s.Every),
+		Hours:       frame.IfGiven(c, "hours", s.Hours),
+		Prune:       frame.IfGiven(c, "prune", s.Prune),
+	}
+}
+
 func syncSetCommand() *cobra.Command {
 	var s admin.Sync
 	c := &cobra.Command{
@@ -123,13 +142,7 @@ func syncSetCommand() *cobra.Command {
 	}
 	addSyncFlags(c, &s)
 	return frame.Editor[admin.SyncEdit]{
-		Read: func(c *cobra.Command) (admin.SyncEdit, error) {
-			return admin.SyncEdit{
-				Tags: frame.ListIfGiven(c, "tag", s.Tags), ExcludeTags: frame.ListIfGiven(c, "exclude-tag", s.ExcludeTags), Platforms: frame.ListIfGiven(c, "platform", s.Platforms),
-				Semver: frame.IfGiven(c, "semver", s.Semver), Newest: frame.IfGiven(c, "newest", s.Newest),
-				Every: frame.IfGiven(c, "every", s.Every), Hours: frame.IfGiven(c, "hours", s.Hours), Prune: frame.IfGiven(c, "prune", s.Prune),
-			}, nil
-		},
+		Read: func(c *cobra.Command) (admin.SyncEdit, error) { return readSyncEdit(c, s), nil },
 		Send: (*client.Client).EditSync,
 	}.BuildCommand(c)
 }
