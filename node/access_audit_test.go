@@ -100,7 +100,11 @@ func TestAuditTellsTheWholeChange(t *testing.T) {
 		c := newCluster(t, 1, withAuditLog(t), steady)
 		c.add(steady, func(cfg *Config) { cfg.AuditLog = "" })
 		c.awaitUp()
-		rules := strings.Repeat("  - {who: [ann, somebody-with-a-long-name], repositories: [a-long-folder/**], allow: [pull, push, list]}\n", 8)
+		var rules string
+		for i := range 8 {
+			const rule = "  - {who: [ann, somebody-with-a-long-name], repositories: [a-long-folder/%d], allow: [pull, push, list]}\n"
+			rules += fmt.Sprintf(rule, i)
+		}
 		var archive []byte
 		for i, row := range []struct {
 			request, body string

@@ -101,7 +101,7 @@ func TestEveryStoredSecretSurvivesAWrongSecretAndARotation(t *testing.T) {
 		c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, `{
 		"upstreams": [{"host": "a.example:5000", "offline": true, "username": "ann", "password": "p", "clientCert": %q, "clientKey": %q}],
 		"webhooks": [{"name": "ci", "url": "http://127.0.0.1:1/path", "secret": "s"}],
-		"login": {"issuer": "https://127.0.0.1:1", "client": "flotilla", "secret": "s"}}`, cert, key)...)
+		"login": {"issuer": "https://127.0.0.1:1", "client": "flotilla", "who": ["*"], "secret": "s"}}`, cert, key)...)
 		before, after := c.readSecretLine(), secretLine(2, 32)
 
 		c.restartWithSecrets(after)

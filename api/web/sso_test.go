@@ -38,6 +38,7 @@ func TestSingleSignOn(t *testing.T) {
 		r.browser().get("/login/sso").want(404, "no single sign-on")
 		r.operate(http.MethodPut, "policy", map[string]any{"login": map[string]any{
 			"issuer": provider.URL, "client": idptest.ClientID, "secret": idptest.ClientSecret, "ca": provider.CA, "groups": "groups",
+			"who": []string{"*"},
 		}})
 		b := r.browser()
 		b.get("/login?to=/images").want(200, `href="/login/sso?to=%2Fimages"`, "Log in with 127.0.0.1")

@@ -121,7 +121,7 @@ func TestAccessPageAndMetricsShowExternalLogins(t *testing.T) {
 		robots := []any{map[string]any{"robot": "shop+ci", "claims": map[string]string{"sub": "job"}}}
 		f.operate(http.MethodPut, "policy", map[string]any{
 			"teams":       []any{map[string]any{"name": "shop"}, map[string]any{"name": "bank"}},
-			"login":       map[string]any{"issuer": issuer.URL, "client": idptest.ClientID, "ca": issuer.CA},
+			"login":       map[string]any{"issuer": issuer.URL, "client": idptest.ClientID, "ca": issuer.CA, "who": []string{"*"}},
 			"trust":       []any{map[string]any{"issuer": "<cluster>", "audience": "registry", "keys": keys, "robots": robots}},
 			"tokenServer": map[string]any{"realm": issuer.URL, "service": "registry", "issuer": "acme", "jwks": keys},
 		})
