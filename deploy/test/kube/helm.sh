@@ -506,11 +506,11 @@ understood "a rule of one's own for the machines" -f "$work/manual.yaml" \
 lacks "replaces the chart's" "^      - '\*\*'$"
 refused "an account without an administrator" admin.passwordFrom --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann'
 refused "a closed mesh whose machines cannot log in" 'machines need a login' --set name=registry.internal,admin.passwordFrom=admin
-understood "single sign-on" --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "secretFrom": "oidc"}'
+understood "single sign-on" --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "who": ["*"], "secretFrom": "oidc"}'
 holds "has its secret from the key password" 'secrets/oidc/password'
 refused "single sign-on whose machines cannot log in" 'machines need a login' --set name=registry.internal,login.issuer=https://id.example,login.client=a
 understood "administrators from single sign-on" --set 'accounts[0].name=ann,accounts[0].passwordFrom=ann' \
-  --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "groups": "groups", "admins": ["platform"]}'
+  --set-json 'login={"issuer": "https://id.example", "client": "flotilla", "who": ["*"], "groups": "groups", "admins": ["platform"]}'
 understood "a token server" \
   --set-json 'tokenServer={"realm": "https://id.example/auth", "service": "a", "issuer": "b", "rootCertBundleFrom": "signer", "jwksFrom": "keys"}'
 holds "has its certificate from the key tls.crt" 'file: secrets/signer/tls.crt'

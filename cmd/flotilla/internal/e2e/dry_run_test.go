@@ -138,7 +138,7 @@ func listDryRunRows(n *operatedNode, dir, receiver, key string) []dryRunRow {
 		{"team add till --folder pos/till", true, "overlaps"},
 		{"team rules set pos -f " + n.saveFile(`rules: [{who: [ci], repositories: ["pos/**"], allow: [pull]}]`), false, ""},
 		{"apply -f " + n.saveFile(`anonymous: {pull: [app]}`), false, ""},
-		{"apply -f " + n.saveFile(`rules: [{who: [ci, "team:pos"], repositories: [app], allow: [pull]}]`), false, "removes anonymous pulls of app"},
+		{"apply -f " + n.saveFile(`rules: [{who: [ci, "team:pos"], repositories: [app], allow: [pull]}]`), false, "kept from the stored access policy: anonymous"},
 		{"policy apply -f " + n.saveFile(`robots: [{name: ci}]`), false, "removes the robot old"},
 		{"apply -f " + n.saveFile(`accounts: []`), true, "no administrator"},
 		{"team remove pos", false, "still names team:pos"},
