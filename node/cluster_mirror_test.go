@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"reflect"
 	"strconv"
 	"strings"
 	"testing"
@@ -56,7 +57,7 @@ func (c *cluster) outsidePrivate(i int) (s *registrytest.Server, path func(rest 
 
 func (c *cluster) addUpstream(i int, u admin.Upstream) {
 	c.t.Helper()
-	body, err := json.Marshal(u)
+	body, err := marshalWhole(u)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -64,6 +65,22 @@ func (c *cluster) addUpstream(i int, u admin.Upstream) {
 	if err := json.Unmarshal(c.operate(i, http.StatusCreated, http.MethodPost, "upstreams", body...).body, &done); err != nil || !done.Everywhere {
 		c.t.Fatalf("%+v, %v", done, err)
 	}
+}
+
+// marshalWhole encodes an entry with its empty fields, so that it replaces all of a stored one but its secrets.
+func marshalWhole(entry any) ([]byte, error) {
+	fields := map[string]any{}
+	for field, value := range reflect.ValueOf(entry).Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		switch {
+		case value.IsZero() && (name == "password" || name == "clientKey"):
+		case value.IsZero() && value.Kind() == reflect.Slice:
+			fields[name] = []string{}
+		default:
+			fields[name] = value.Interface()
+		}
+	}
+	return json.Marshal(fields)
 }
 
 // pullMirrored pulls an image as containerd does, by HEAD of the reference and then by
@@ -184,7 +201,7 @@ func (c *cluster) tagged(repo, tag string, want digest.Digest) error {
 // sync adds a sync through node i, which begins it.
 func (c *cluster) sync(i int, s admin.Sync) {
 	c.t.Helper()
-	body, err := json.Marshal(s)
+	body, err := marshalWhole(s)
 	if err != nil {
 		c.t.Fatal(err)
 	}

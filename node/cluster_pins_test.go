@@ -16,7 +16,7 @@ import (
 // pin adds a pin through node i and returns the warnings.
 func (c *cluster) pin(i int, p admin.Pin) []string {
 	c.t.Helper()
-	body, err := json.Marshal(p)
+	body, err := marshalWhole(p)
 	if err != nil {
 		c.t.Fatal(err)
 	}

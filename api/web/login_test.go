@@ -156,7 +156,7 @@ func TestMirroredPages(t *testing.T) {
 		}
 
 		// From here on the upstream could be asked: nobody sets its tags.
-		r.operate(http.MethodPost, "upstreams", map[string]any{"host": "mirrored.example", "url": r.url})
+		r.operate(http.MethodPost, "upstreams", map[string]any{"host": "mirrored.example", "url": r.url, "offline": false})
 		token, err := node.OperatorToken(r.secret, time.Now())
 		if err != nil {
 			t.Fatal(err)
