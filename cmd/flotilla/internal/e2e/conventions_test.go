@@ -240,7 +240,9 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook test ci", commands.ExitFailed, "no webhook", ""},
 
 		{"apply --dry-run -f " + document, 0, "warning: only accounts that may pull a.example/**", "may pull a.example/**"},
-		{"policy apply --dry-run -f " + document + " dry-run", commands.ExitUsage, "takes no arguments", ""},
+		{"policy apply --dry-run -f " + document, 0, "dry run", "{"},
+		{"policy apply -f " + document + " dry-run", commands.ExitUsage, "takes no arguments", ""},
+		{"policy get", 0, "revision", "{"},
 		{"policy get extra", commands.ExitUsage, "takes no arguments", ""},
 		{"get extra", commands.ExitUsage, "takes no arguments", ""},
 		{"get", 0, "revision", "{"},
