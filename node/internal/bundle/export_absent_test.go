@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -17,8 +18,9 @@ func TestExportFailsIfWhatItSelectsIsAbsent(t *testing.T) {
 		centre := newTestMesh(t, 0)
 		blocked := centre.push("b/b", "blocked")
 		deleted := digestOf("blocked and deleted")
-		centre.list.Directives = &sitelist.Directives{Blocks: []sitelist.Block{
-			{Digest: blocked.Digest, Reason: "bad"}, {Digest: deleted, Reason: "leak"},
+		centre.list.Directives = &sitelist.Directives{Hash: "0123456789abcdef", Blocks: []sitelist.Block{
+			{Digest: blocked.Digest, Reason: "bad", Added: time.Now()},
+			{Digest: deleted, Reason: "leak", Added: time.Now()},
 		}}
 		centre.setList(entry("a/a:1", centre.push("a/a", "good")), entry("b/b:1", blocked))
 		naming := func(name string) admin.BundleRequest {
