@@ -61,7 +61,8 @@ func (c hookedCatalog) LogTime() time.Time { return c.logTime() }
 
 func newArchiver(t *testing.T, n *Node, catalog backup.Catalog) *backup.Archiver {
 	return backup.New(backup.Config{
-		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, Census: n.census, IsOpen: n.auth.Open, UnusedTTL: 24 * time.Hour,
+		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, Census: n.census, UnusedTTL: 24 * time.Hour,
+		IsOpen: func() bool { return !n.auth.HasAccounts() },
 		TimeFile: filepath.Join(t.TempDir(), "last-backup"), Log: n.log,
 	})
 }

@@ -30,6 +30,7 @@ func TestManagedNodeWaitsWithNewerChanges(t *testing.T) {
 		m.kill(a1, a2)
 		m.cfgs[b].Recover = "outage@b"
 		m.run(b)
+		time.Sleep(3 * time.Minute) // the recovery waits for the missing members
 		m.awaitLeaderIn("b", b)
 
 		expectWaiting := func(i int) {
