@@ -178,6 +178,7 @@ func (s *server) addSitePin(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	edit.AllowsIncomplete = isSwitchOn(r, "allow-incomplete")
 	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin, edit)
 }
 

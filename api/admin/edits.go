@@ -133,6 +133,9 @@ type SitePinEdit struct {
 	Together    *bool     `json:"together,omitempty"`
 	Attachments []string  `json:"attachments,omitzero"`
 	Names       *NameList `json:"names,omitempty"`
+
+	// AllowsIncomplete accepts a list that replaces images with absent ones. It is the parameter allow-incomplete.
+	AllowsIncomplete bool `json:"-"`
 }
 
 // Apply returns p with the fields that e names.

@@ -283,7 +283,8 @@ func listSiteOperations() []operation {
 		{"GET /site-trust", "getSiteTrust", forAuditors, "Show the centre's names, URL, authorities and keys, and which sites have confirmed them", params{site, labels}, nil, 200, admin.SiteTrust{}},
 		{"PATCH /site-trust", "editSiteTrust", forAdmins, "Give all sites other names, another URL or other authorities for the centre", nil, admin.SiteTrustEdit{}, 200, admin.SitesChanged{}},
 		{"GET /site-pins", "listSitePins", forAuditors, "List the pins for sites", nil, nil, 200, admin.SitePinList{}},
-		{"POST /site-pins", "addSitePin", forAdmins, "Add or change a pin for sites", nil, admin.SitePin{}, 201, admin.PinChange{}},
+		{"POST /site-pins", "addSitePin", forAdmins, "Add or change a pin for sites",
+			params{switchParam("allow-incomplete", "Accept a list that replaces images with absent ones.")}, admin.SitePin{}, 201, admin.PinChange{}},
 		{"DELETE /site-pins", "removeSitePin", forAdmins, "Remove a pin for sites", params{
 			site.asRequired(), labels, textParam("repo", "The pin's repository pattern."), textParam("tag", "The pin's tag pattern or digest."),
 			textParam("list", "The name of the pin's list of images, in place of repo and tag."),

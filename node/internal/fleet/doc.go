@@ -10,6 +10,7 @@
 //	enrol.go      enrolment, in batches
 //	identity.go   the centre's names, URL, authorities and keys, and which sites use them
 //	pins.go       pins for sites, which are a setting of the mesh
+//	pins_strict.go  refuses a list that replaces images with absent ones
 //	evaluate.go   keeps the results of package offer for all pins current
 //	fallbacks.go  which replacements of a blocked image fit into the lists
 //	lists.go      a site's list from its pins and rights, and its recent lists

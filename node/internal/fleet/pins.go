@@ -77,7 +77,12 @@ func (c *Centre) ListPins(ctx context.Context) (admin.SitePinList, error) {
 // AddPin implements api.Fleet.
 func (c *Centre) AddPin(ctx context.Context, actor string, p admin.SitePin, edit admin.SitePinEdit) (admin.PinChange, error) {
 	kind := pinKind{c}
-	result, err := settings.Add(ctx, c.cfg.Settings, actor, kind, func(plan *settings.Plan) (admin.SitePin, error) {
+	var checked settings.Kind[admin.SitePin] = strictPinKind{kind}
+	if edit.AllowsIncomplete {
+		checked = kind
+	}
+
+	result, err := settings.Add(ctx, c.cfg.Settings, actor, checked, func(plan *settings.Plan) (admin.SitePin, error) {
 		return kind.applyEdit(plan, p, edit)
 	})
 	return admin.PinChange(result), err
@@ -91,7 +96,9 @@ func (c *Centre) RemovePin(ctx context.Context, actor string, p admin.SitePin) (
 
 // Section returns the pins as a section of the configuration document. It must follow the upstreams. For
 // a dry run, Config.Catalog may be nil.
-func (c *Centre) Section() settings.Section { return settings.ListSection("sitePins", pinKind{c}) }
+func (c *Centre) Section() settings.Section {
+	return settings.ListSection("sitePins", strictPinKind{pinKind{c}})
+}
 
 // CheckPin returns the mistakes in a pin that show without the mesh's upstreams.
 func CheckPin(p admin.SitePin) error {

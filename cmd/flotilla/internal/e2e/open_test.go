@@ -40,5 +40,6 @@ func TestSettingOpen(t *testing.T) {
 
 func TestFlagOpen(t *testing.T) {
 	t.Parallel()
-	newRegistry(t, "--open").wantProxiedPush(http.StatusAccepted)
+	r := newRegistry(t, "--open")
+	r.wantProxiedPush(http.StatusAccepted)
 }

@@ -128,6 +128,7 @@ func pinAddCommand() *cobra.Command {
 				Names:       frame.IfGiven(c, "images", f.pin.Names),
 			}
 			proposal := proposeSitePin(f.sitePin(), edit)
+			edit.AllowsIncomplete = c.Flags().Changed("strict") && !isStrict
 			if !c.Flags().Changed("strict") {
 				if err := requireImagesThatReplaceOthers(c, r.Client(), proposal); err != nil {
 					return err
