@@ -59,10 +59,10 @@ secret() { openssl rand -hex 16 >"$work/$1.secret"; }
 accounts() {
   local name
   for name in root ann bob wrong; do secret "$name"; done
-  manage user add root --admin --password-stdin <"$work/root.secret" | tee "$work/first"
-  grep -q 'an administrator' "$work/first"
+  manage user add root --admin --password-stdin <"$work/root.secret"
   for name in ann bob; do manage user add "$name" --password-stdin <"$work/$name.secret"; done
   manage robot add builder --expires 24h >"$work/builder.secret"
+  equal "$(manage user list --json | jq -r '.accounts[] | select(.admin).name')" root
   cat >"$work/mesh.yaml" <<END
 rules:
   - who: [ann, builder, carol]
