@@ -66,6 +66,7 @@ func TestEveryOperationIsAudited(t *testing.T) {
 		}
 		c := newCluster(t, 1, withAuditLog(t))
 		c.applyDocument("accounts: [{name: ann, admin: true, password: a long password}]")
+		operations := openapi.Operations()
 		checked := 0
 		for template, methods := range description.Paths {
 			for method, op := range methods {
@@ -78,7 +79,13 @@ func TestEveryOperationIsAudited(t *testing.T) {
 				if template == "/flotilla/v1/machines" && method == "post" { // only refusals of reports are logged
 					header[3] = "Basic " + base64.StdEncoding.EncodeToString([]byte("ann:wrong"))
 				}
-				path := regexp.MustCompile(`\{\w+\}`).ReplaceAllString(template, "none") + "?repo=app&ref=v1"
+				path := regexp.MustCompile(`\{\w+\}`).ReplaceAllString(template, "none")
+				if slices.Contains(operations[strings.ToUpper(method)+" "+template].Params, "repo") {
+					path += "?repo=app"
+				}
+				if slices.Contains(operations[strings.ToUpper(method)+" "+template].Params, "ref") {
+					path += "&ref=v1"
+				}
 				if _, err := c.try(0, strings.ToUpper(method), path, nil, header...); err != nil {
 					t.Fatal(err)
 				}
@@ -183,7 +190,8 @@ login: {issuer: "https://127.0.0.1:1", client: registry, who: ["*"], secret: SEC
 		h.administer(http.MethodPost, "bundles/key", "")
 		h.administer(http.MethodPost, "secrets/theft", "")
 		h.administer(http.MethodPost, "sites", `{"name":"shop-0","allow":["pos/**"]}`)
-		h.administer(http.MethodDelete, "tokens?access_token=hunter2", "")
+		h.administer(http.MethodDelete, "tokens?ns=hunter2", "")
+		h.operate(0, http.StatusBadRequest, http.MethodDelete, "tokens?access_token=hunter2")
 		h.try(0, http.MethodDelete, "/flotilla/v1/upstreams?host=https://ann:hunter2@a.example", nil, "Authorization", "Bearer "+h.token(time.Now()))
 		var token admin.EnrolmentToken
 		if err := json.Unmarshal(h.administer(http.MethodPost, "site-tokens", `{"name":"shops","names":"shop-*","uses":5,"allow":["pos/**"]}`), &token); err != nil {
