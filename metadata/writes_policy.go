@@ -55,7 +55,8 @@ func (c *Catalog) writePolicy(ctx context.Context, actor string, op *wire.Policy
 // those for the mesh's settings, because the callers of other operations have made them already.
 func (c *Catalog) checkWithoutProposing(ctx context.Context, cmd *wire.Command) error {
 	policies := listPolicies(cmd)
-	if len(policies) == 0 && cmd.GetSites() == nil && cmd.GetMember() == nil { // other callers would take their data for stored
+	isOfMember := cmd.GetMember() != nil || cmd.GetStanding() != nil
+	if len(policies) == 0 && cmd.GetSites() == nil && !isOfMember { // other callers would take their data for stored
 		return oci.ErrUnsupported.Because("this change has no dry run")
 	}
 	if err := c.Sync(ctx); err != nil {

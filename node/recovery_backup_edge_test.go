@@ -118,7 +118,7 @@ func TestRestoreOrder(t *testing.T) {
 				if err := w.Close(); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := to.nodes[0].archiver.Restore(t.Context(), &made); (err == nil) != row.want {
+				if _, err := to.nodes[0].archiver.RestoreBestEffort(t.Context(), &made); (err == nil) != row.want {
 					t.Errorf("error %v", err)
 				}
 			})

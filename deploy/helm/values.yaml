@@ -30,7 +30,7 @@ signers: null # [{name: release, keysFrom: SECRET}]; by default in the key "cosi
 require: null # [{repositories: ["pos/**"], tags: [stable], signedBy: release}]
 retention: null # [{repositories: ["team/**"], tags: ["pr-*"], newest: 5, for: 14d}]
 webhooks: null # [{name: flux, urlFrom: SECRET, secretFrom: SECRET}]; by default in the keys "url" and "token"
-login: null # {issuer: "https://id.example", client: flotilla, secretFrom: SECRET, groups: groups, admins: [platform]}
+login: null # {issuer: "https://id.example", client: flotilla, secretFrom: SECRET, groups: groups, who: ["group:staff"], admins: [platform]}
 trust: null # [{issuer: "https://gitlab.com", audience: registry.example, robots: [{robot: ci, claims: {project_id: "20"}}]}]
 tokenServer: null # {realm: "https://gitlab.example/jwt/auth", service: container_registry, issuer: gitlab-issuer, rootCertBundleFrom: SECRET}
 teams: null # [{name: shop, admins: [ann, "group:shop-leads"]}]

@@ -453,8 +453,8 @@ for values in nodes=3 ingress.enabled=true 'upstreams[0].host=docker.io' edge.of
   understood "an upgrade with only $values" --is-upgrade --set "$values"
 done
 refused "a new mesh with empty lists" 'who may use' --set-json 'accounts=[],robots=[],trust=[],policy={"anonymous": {"pull": []}}'
-for values in admin.passwordFrom=admin 'robots[0].name=ci,robots[0].secretFrom=ci' login.issuer=https://id.example,login.client=a \
-  'policy.anonymous.pull={pos/**}' 'join={a.example:5002}' restore.directory=old env.FLOTILLA_HTPASSWD=/etc/htpasswd; do
+for values in admin.passwordFrom=admin 'robots[0].name=ci,robots[0].secretFrom=ci' \
+  'login.issuer=https://id.example,login.client=a,login.who={*}' 'policy.anonymous.pull={pos/**}' 'join={a.example:5002}' restore.directory=old env.FLOTILLA_HTPASSWD=/etc/htpasswd; do
   understood "a new mesh with $values" --set "$values"
   lacks "is not open" 'FLOTILLA_OPEN|^      open:'
 done
