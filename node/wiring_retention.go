@@ -62,7 +62,16 @@ func (n *Node) newDeleter() *deletion.Deleter {
 		hasCentre, _ := n.mirror.HasCentre()
 		return n.siteLedger.ProtectFromClient(p, hasCentre, isAdmin)
 	})
-	d.LoadReasons = n.retention.LoadReasons
+	d.LoadReasons = func(ctx context.Context) (deletion.Protection, deletion.Criteria, error) {
+		p, criteria, err := n.retention.LoadReasons(ctx)
+		if err != nil {
+			return p, criteria, err
+		}
+
+		// Retention's answer for reads may be seconds old, and a deletion must spare what a site has just got.
+		p.IsAtSite, err = n.fleet.SiteImages(ctx)
+		return p, criteria, err
+	}
 	return d
 }
 
