@@ -16,7 +16,7 @@ func (c *cluster) awaitVerdict(i int, isWanted func(admin.Status) bool, onPage s
 	c.t.Helper()
 	c.await("the verdict "+onPage, func() error {
 		s := c.nodes[i].Status(c.t.Context())
-		page := string(c.do(i, http.StatusOK, http.MethodGet, "/", nil).body)
+		page := string(c.do(i, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body)
 		if !isWanted(s) || !strings.Contains(page, "Health: "+onPage+".") {
 			return fmt.Errorf("the health is %q, with the notes %q, and the page\n%s", s.DescribeHealth(), s.Notes, page)
 		}

@@ -49,7 +49,8 @@ func TestTokenServerRefusesANewPublicCA(t *testing.T) {
 	}
 
 	stored := admin.TokenServer{Realm: "https://a.example", Service: "s", Issuer: "i", RootCertBundle: public[0]}
-	change := settings.Change{Key: "auth/token-server", Value: mustSucceed(json.Marshal(stored))}
+	old := mustSucceed(n.replica.List("auth/token-server"))[0]
+	change := settings.Change{Key: old.Key, If: &old.Revision, Value: mustSucceed(json.Marshal(stored))}
 	mustSucceed(n.replica.Change(t.Context(), "0.10.0", change))
 
 	wantErr(t, "a bundle with the stored public CA", apply(own.pem()+public[0]), nil)

@@ -54,6 +54,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.expect(commands.ExitFailed, "status", "health .*blocked", "A blocked image still runs at shop-2")
 	c.expect(commands.ExitFailed, "status --json", `"health": ?"[^"]*blocked`, "blocked-running")
 	c.ok("status --node-only")
+	c.addViewer()
 	c.wantOnPage("/", "Health: not ok")
 	c.ok("edge list", "running images that are blocked: 1")
 	c.ok("edge show shop-2", "blocked but running: sha256:")
