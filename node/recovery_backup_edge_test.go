@@ -62,7 +62,7 @@ func (c hookedCatalog) LogTime() time.Time { return c.logTime() }
 func newArchiver(t *testing.T, n *Node, catalog backup.Catalog) *backup.Archiver {
 	return backup.New(backup.Config{
 		Catalog: catalog, Blobs: n.blobs, Disk: n.disk, Census: n.census, UnusedTTL: 24 * time.Hour,
-		IsOpen: func() bool { return !n.auth.HasAccounts() },
+		IsOpen:   func() bool { return !n.auth.HasAccounts() },
 		TimeFile: filepath.Join(t.TempDir(), "last-backup"), Log: n.log,
 	})
 }

@@ -59,8 +59,10 @@ func TestRevertedVoterOfTwo(t *testing.T) {
 		if err := errors.Join(os.Rename(dir, dir+".old"), os.CopyFS(dir, os.DirFS(filepath.Join(dir+".old", "damaged", "000001")))); err != nil {
 			t.Fatal(err)
 		}
-		c.mustRecover(1, "n1", "n0")
-		c.mustRecover(0, "n1", "n0")
+		for _, i := range []int{1, 0} {
+			_, err := Recover(Recovery{Data: c.cfgs[i].Data, Voters: []string{"n1", "n0"}, Yes: true, AcceptLoss: true})
+			failOnError(t, err)
+		}
 		c.restart(1)
 		c.restart(0)
 		c.await("the dropped push", func() error { return c.tryPull(0, "app", "new", newer) })
