@@ -29,7 +29,10 @@ func TestRestoreKeepsTheDefaultGoalOnlyIfBothHaveIt(t *testing.T) {
 			if r == own {
 				r.applyInTurn(changes(setTo("user/own", "x")))
 			}
-			must(t, r.db.Set([]byte{keyCluster}, encodeCluster(Cluster{ID: "mesh", Replicas: 2, SurviveZone: g.survivesZone}), nil))
+
+			cluster := r.Cluster()
+			cluster.SurviveZone = g.survivesZone
+			must(t, r.db.Set([]byte{keyCluster}, encodeCluster(cluster), nil))
 		}
 
 		stream, err := own.Rewrite(bytes.NewReader(old.stream()), Position{Term: 9, Index: 99})
