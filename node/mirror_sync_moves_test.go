@@ -1,7 +1,6 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
@@ -165,7 +164,7 @@ func TestUpstreamOnlineAgain(t *testing.T) {
 		c := newCluster(t, 1)
 		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Offline = true })
 		for _, step := range []struct{ offline, warns bool }{{true, false}, {false, true}, {false, false}} {
-			body, err := json.Marshal(admin.Upstream{Host: s.Host, URL: s.URL, Offline: step.offline})
+			body, err := marshalWhole(admin.Upstream{Host: s.Host, URL: s.URL, Offline: step.offline})
 			if err != nil {
 				t.Fatal(err)
 			}
