@@ -68,7 +68,7 @@ func (img image) sumBlobs() (size int64) {
 func (h *headOffice) addMeteredSite(name string, change ...func(*Config)) {
 	h.t.Helper()
 	token := filepath.Join(h.dir, name+".token")
-	h.issueToken(token, "sites", `{"name":"`+name+`","allow":["pos/**"],"settings":{"budget":100000000}}`)
+	h.issueToken(token, "sites", `{"name":"`+name+`","allow":["pos/**"],"budget":100000000}`)
 	newCluster(h.t, 1, append(change, func(cfg *Config) {
 		cfg.EdgeOf = h.proxy.URL
 		cfg.EdgeTokenFile = token
