@@ -42,6 +42,10 @@ func (o recordingAdmin) note(format string, args ...any) error {
 	return nil
 }
 
+func (recordingAdmin) ForecastVotesWithout(string) (admin.VotesStatus, error) {
+	return admin.VotesStatus{}, nil
+}
+
 func (o recordingAdmin) Drain(_ context.Context, name string, on bool) error {
 	if name == "nobody" {
 		return oci.ErrNotFound
