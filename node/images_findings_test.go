@@ -103,7 +103,7 @@ func TestScanIsNoUseOfAMirroredImage(t *testing.T) {
 		wantText(t, get(2, logins["root"], "/flotilla/v1/vulnerabilities"), `"runsOn":{"count":1,"names":["m1"]}`, `"pinnedIn"`, `"outside":1`)
 		wantText(t, get(2, logins["reader"], "/flotilla/v1/vulnerabilities"), `"places":{}`, `"notScanned":1`, `"outside":0`)
 		wantText(t, get(c.leader(0, 1, 2), logins["root"], "/metrics"), "flotilla_scan_result_old 1")
-		c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("rules: [{who: [scanner], repositories: ['**'], allow: [pull]}]")...)
+		c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("anonymous: {}")...)
 		wantText(t, get(2, logins["reader"], "/flotilla/v1/vulnerabilities"), `"images":[]`, `"notScanned":0`)
 	})
 }

@@ -133,7 +133,7 @@ func TestSharedLayerCrossesOnce(t *testing.T) {
 		at := func(host string) *registrytest.Server {
 			s := registry(t, registrytest.Harbor)
 			user, password := s.Account()
-			c.addUpstream(0, admin.Upstream{Host: host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Hour})
+			c.addUpstream(0, admin.Upstream{Host: host, URL: s.URL, Username: user, Password: password, Allow: []string{"**"}, CheckAfter: time.Hour})
 			return s
 		}
 		public, closed := at("public.test"), at("closed.test")

@@ -11,7 +11,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -82,7 +81,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		RoomWaiter:        n.bucket.RoomWaiter,
 		AnonymousPatterns: n.anonymousPullPatterns,
 		AdviseOnUpstream:  n.reviewUpstream,
-		Public:            func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
+		Public:            func(repo string) bool { return n.auth.IsReadableByAllClients(repo) },
 		Linking:           n.catalog.Linking,
 		Locate: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool) {
 			found, err := n.blobs.Where(ctx, ds)

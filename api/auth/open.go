@@ -98,6 +98,13 @@ func (a *Authority) isOpenTo(s *snapshot, p Principal) bool {
 	return p.external == nil && a.hasNoAccounts(s) && (p.isLocal || s.openness != Closed)
 }
 
+// IsReadableByAllClients reports whether every client that may pull anything may also pull repo.
+func (a *Authority) IsReadableByAllClients(repo string) bool {
+	s, err := a.currentSnapshot()
+	hasOneKindOfClient := err == nil && a.hasNoAccounts(s) && len(s.policy.anonymous) == 0
+	return hasOneKindOfClient || a.IsPublic(repo)
+}
+
 // identifyWithoutAccounts returns the anonymous sender of r, whose credentials cannot be checked.
 func (a *Authority) identifyWithoutAccounts(r *http.Request) Principal {
 	return Principal{isLocal: a.isFromLocalClient(r)}

@@ -117,7 +117,14 @@ func TestListedProxyIsNoLocalClient(t *testing.T) {
 
 func TestAnonymousPullNeedsNoAccounts(t *testing.T) {
 	n := newMeshWithOpen(t, false)
+	if !n.IsReadableByAllClients("own") {
+		t.Error("a repository is not readable by all, although only local clients are served")
+	}
+
 	n.apply(t, `anonymous: {pull: ["public/**"]}`)
+	if n.IsReadableByAllClients("own") || !n.IsReadableByAllClients("public/x") {
+		t.Error("the repositories that are readable by all are not those of anonymous.pull")
+	}
 	r := requestFrom(remoteAddress)
 
 	wantErr(t, "/v2/", n.Enter(mustSucceed(n.Identify(r))), nil)
@@ -138,6 +145,9 @@ func TestAnAccountEndsOpenAccess(t *testing.T) {
 		t.Fatalf("the first account is %+v (%v), want no administrator", first, err)
 	}
 
+	if n.IsReadableByAllClients("x") {
+		t.Error("a repository is readable by all, although clients must log in")
+	}
 	for _, r := range []*http.Request{requestFrom(localAddress), requestFrom(remoteAddress)} {
 		wantErr(t, "a push from "+r.RemoteAddr, n.may(r, "x", auth.Push), oci.ErrUnauthorized)
 		if n.IsOpenTo(r) || n.Openness() != auth.Closed {

@@ -115,7 +115,7 @@ type Config struct {
 	IsCentreLocal func() bool
 	// RankPollers is optional. It returns the node that polls this site's centre, and then those that would succeed it.
 	RankPollers func() []string
-	// Public reports whether anonymous clients may pull from a repository. By default, none is
+	// Public reports whether every client may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool
 	// Linking lists up to n repositories that link a blob, as metadata.Catalog.Linking does. It is
