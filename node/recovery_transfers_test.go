@@ -152,7 +152,7 @@ func TestOnlyItsAccountResumesATransfer(t *testing.T) {
 		whole := send(http.StatusOK, annLogin, http.MethodPost, "backup")
 
 		for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodDelete} {
-			send(http.StatusNotFound, ciLogin, method, "transfer?sent=0&received=0")
+			send(http.StatusNotFound, ciLogin, method, "transfer")
 		}
 		for _, offsets := range []string{"sent=1&received=0", "sent=-1&received=0", "sent=0&received=-1", "sent=0&received=99999999"} {
 			send(http.StatusConflict, annLogin, http.MethodPost, "transfer?"+offsets)
