@@ -63,7 +63,7 @@ func (s *server) addAndDescribeBlock(r *http.Request, b admin.NewBlock) (admin.B
 
 // upstreamFallbackWarning names the clients that ask their next source after every refusal of a mirror.
 const upstreamFallbackWarning = "the block cannot stop podman, CRI-O or Docker's classic image store " +
-	"from pulling the image from its upstream; for podman and CRI-O, use flotilla mirror config --only"
+	"from pulling the image from its upstream; run flotilla mirror config podman --only, or the same for crio"
 
 // removeBlock handles DELETE /flotilla/v1/blocks?digest=.
 func (s *server) removeBlock(w http.ResponseWriter, r *http.Request) error {

@@ -118,7 +118,7 @@ func TestPushToFullNode(t *testing.T) {
 func TestSecondMeshBehindTheName(t *testing.T) {
 	isolate(t)
 	n, _ := startRegistry(t)
-	stray := startNode(t, node.Config{Name: "stray"})
+	stray := startNode(t, node.Config{Name: "stray", Open: true})
 	divert := func(s *setup, isForStray func(*http.Request) bool) {
 		rewrite := s.proxy.Rewrite
 		s.proxy.Rewrite = func(r *httputil.ProxyRequest) {
