@@ -189,7 +189,7 @@ type MemberStatus struct {
 	Role   string `json:"role"`   // "leader", "voter", "replica" (a non-voter) or "joining"
 	State  string `json:"state"`  // "up" or "down", according to gossip
 	// Standing tells whether the member owns blobs: "in" if it does, "out" after it has
-	// been down for a long time, "draining" while it is being taken out of service.
+	// been down for a long time, "draining" while it hands over its blobs to leave the mesh.
 	Standing string `json:"standing"`
 	Address  string `json:"address"`
 	// ClockAhead is how far the member's clock is ahead of the majority of voters, rounded

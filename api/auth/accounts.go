@@ -392,7 +392,7 @@ func accountAndRosterChanges(rosterRevision uint64, name string, revision uint64
 }
 
 // rosterChange returns a compare-and-set of rosterKey, so that concurrent additions, removals and blocks
-// conflict. That keeps the checks for the first account and for the last administrator free of races.
+// conflict. That keeps the checks for the last account and for the last administrator free of races.
 func rosterChange(rosterRevision uint64, name string) settings.Change {
 	return settings.Change{Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &rosterRevision}
 }

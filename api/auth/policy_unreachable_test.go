@@ -142,7 +142,7 @@ func TestOtherChangesCannotDisableADenial(t *testing.T) {
 
 func TestTeamRuleThatCannotApplyIsRefused(t *testing.T) {
 	n := house(t)
-	if _, err := n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop"}); err != nil {
+	if _, err := n.PutTeam(t.Context(), "test", admin.TeamEntry{Name: "shop"}, admin.TeamEdit{}); err != nil {
 		t.Fatal(err)
 	}
 

@@ -127,6 +127,6 @@ func TestChangesNeedTheirRights(t *testing.T) {
 
 func TestAccessWithoutAccounts(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
-		newRegistry(t, nil).browser().get("/access").want(200, "every client may pull, push and delete")
+		newRegistry(t, nil).browser().get("/access").want(200, "only clients on its own machine may pull, push and delete")
 	})
 }

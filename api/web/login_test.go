@@ -144,7 +144,7 @@ func TestLoginPastTheProxy(t *testing.T) {
 func TestMirroredPages(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		r := newRegistry(t, nil)
-		r.addUser("ann") // an administrator
+		r.operate(http.MethodPost, "accounts", map[string]any{"name": "ann", "kind": "user", "password": "annannann", "admin": true})
 		r.operate(http.MethodPost, "upstreams", map[string]any{"host": "mirrored.example", "offline": true})
 		r.operate(http.MethodPut, "policy", map[string]any{"anonymous": map[string]any{"pull": []string{"mirrored.example/**"}}})
 		r.pushImage("ann", "mirrored.example/team/api", "v1", "")

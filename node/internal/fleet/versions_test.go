@@ -198,7 +198,8 @@ func (l versionLab) release(c versionCase) {
 		if c.isNewest {
 			pin = admin.SitePin{Site: l.folder, Repo: l.folder + "/*", Newest: 1, Together: c.isTogether}
 		}
-		l.pin(pin)
+		_, err := l.admin.AddOrEditSitePin(l.Context(), pin, admin.SitePinEdit{Names: &pin.Names, AllowsIncomplete: true})
+		l.must(err)
 		time.Sleep(time.Second)
 	}
 	for word := range strings.FieldsSeq(c.untagged) {

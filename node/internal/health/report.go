@@ -12,7 +12,7 @@ import (
 // Limits of a Report. The first keeps one kind from crowding out the others.
 const (
 	maxReportedPerKind = 3
-	maxReported        = 76 // two for each kind that members report, and some to spare
+	maxReported        = 78 // two for each kind that members report, and some to spare
 )
 
 // Report holds the warnings that a member tells the others.

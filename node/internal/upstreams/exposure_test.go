@@ -81,7 +81,7 @@ func TestAnonymousClientsDoNotGetAllPrivateImages(t *testing.T) {
 		m := newMemoryMesh()
 		storeAnonymous(t, m.cfg.Settings, "public/**", row.anonymous)
 
-		_, err := m.Store.Add(t.Context(), "test", row.u)
+		_, err := m.Store.Add(t.Context(), "test", row.u, admin.EditOf[admin.UpstreamEdit](row.u))
 		wantExposure(t, row.u.Describe()+" beside "+row.anonymous, err, row.isRefused)
 	}
 }

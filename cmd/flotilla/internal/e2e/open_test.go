@@ -30,11 +30,11 @@ func TestSettingOpen(t *testing.T) {
 	r.wantProxiedPush(http.StatusUnauthorized)
 	r.no("settings set open yes", "must be true or false")
 
-	r.ok("settings set open", "the mesh is open")
+	r.ok("settings set open --secret-file "+r.secret, "the mesh is open")
 	r.ok("settings", "open           true")
 	r.wantProxiedPush(http.StatusAccepted)
 
-	r.ok("settings set open false", "the mesh is not open")
+	r.ok("settings set open false --secret-file "+r.secret, "the mesh is not open")
 	r.wantProxiedPush(http.StatusUnauthorized)
 }
 

@@ -13,7 +13,7 @@ import (
 // behind a proxy here, at a path with an @.
 func TestWarningsAreShown(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t)
+	r := newRegistry(t, "--open")
 	r.push(indexOf("a"), "v1")
 	for sent, want := range map[string]string{
 		`299 - "data may be stale"`: "warning: data may be stale\n",

@@ -221,7 +221,7 @@ func TestRemoveMany(t *testing.T) {
 
 func TestRemoveExplainsLostResponse(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t)
+	r := newRegistry(t, "--open")
 	r.push(indexOf("one"), "1")
 	var deletions atomic.Int32
 	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: r.addr})
