@@ -289,7 +289,7 @@ func (c *Catalog) electSelf() error {
 // mesh unchanged. A node that may already belong to another mesh must not call it.
 //
 // The settings are written before the mesh exists, so every replica that knows the mesh has them. Their keys
-// must begin with "!", which exempts them from being erased by a restore.
+// must begin with "!", which exempts them from a restore.
 func (c *Catalog) Found(ctx context.Context, mesh Cluster, self Member, settings ...Change) error {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {

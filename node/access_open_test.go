@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -53,5 +54,23 @@ func TestFlagOpensANewMesh(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.Open = true })
 		c.add(func(cfg *Config) { cfg.Open = false })
 		c.wantOpen(true)
+	})
+}
+
+func TestOpenMeshPublishesNoPrivateUpstream(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const private = "upstreams: [{host: a.example, offline: true, username: ann, password: secret%s}]"
+		c := newCluster(t, 1, func(cfg *Config) { cfg.Open = true })
+		wantRefused := func(document string) {
+			t.Helper()
+			got := c.operate(0, http.StatusBadRequest, http.MethodPut, "policy", []byte(document)...)
+			wantText(t, got.body, "the setting open opens all of a.example")
+		}
+
+		wantRefused(fmt.Sprintf(private, ""))
+		c.applyDocument("settings: {open: false}\n" + fmt.Sprintf(private, ""))
+		wantRefused("settings: {open: true}")
+		c.applyDocument("settings: {open: true}\n" + fmt.Sprintf(private, `, allow: ["**"]`))
 	})
 }

@@ -81,6 +81,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		RoomWaiter:        n.bucket.RoomWaiter,
 		AnonymousPatterns: n.anonymousPullPatterns,
 		AdviseOnUpstream:  n.reviewUpstream,
+		IsOpenIn:          func(from settings.Reader) (bool, error) { return n.auth.IsOpenIn(from) },
 		Public:            func(repo string) bool { return n.auth.IsReadableByAllClients(repo) },
 		Linking:           n.catalog.Linking,
 		Locate: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool) {

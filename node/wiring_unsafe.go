@@ -5,7 +5,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
-	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // unsafeSettingsFeature warns of the stored settings that would be refused as new ones.
@@ -14,7 +13,7 @@ func (n *Node) unsafeSettingsFeature() feature {
 	listWarnings := func() []string {
 		store := api.Settings(n.catalog)
 		lines, _ := cache.Get(store.Version, func() ([]string, error) { // the health check reports the error
-			return settings.DescribeUnsafe(store, upstreams.FindUnsafe, n.auth.FindUnsafe, signing.FindUnsafe)
+			return settings.DescribeUnsafe(store, n.mirror.FindUnsafe, n.auth.FindUnsafe, signing.FindUnsafe)
 		})
 		return lines
 	}

@@ -350,8 +350,14 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 		if s.accounts[name] == nil {
 			return oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
-		if len(s.accounts) == 1 && !s.hasExternalLogin() && !last {
-			return oci.ErrConflict.Because("%s is the last account: %s", name, withoutAccounts)
+		if len(s.accounts) == 1 && !s.hasExternalLogin() {
+			if !last {
+				return oci.ErrConflict.Because("%s is the last account: %s", name, withoutAccounts)
+			}
+			// What was opened before the first account has not been meant for the images since then.
+			if err := StageOpen(p, false); err != nil {
+				return err
+			}
 		}
 		if TeamOfRobot(name) == "" { // a team's robot makes nothing, and the team's administrators may not see other accounts
 			if done.Handover, err = a.findHandover(s, name); err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // withoutAccounts explains why the last way to log in is not removed in passing.
-const withoutAccounts = "without accounts nobody can log in, and the access policy no longer restricts local clients, or any if the mesh is open"
+const withoutAccounts = "without accounts nobody can log in, and clients on the machines of the nodes may do everything"
 
 const noAdministratorWarning = "no account is an administrator, so only holders of the mesh's secret can manage the mesh; to change that, set admin: true for an account"
 

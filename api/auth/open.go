@@ -20,8 +20,9 @@ const (
 )
 
 // ErrNotOpen refuses a client of a mesh that has no accounts and is not open.
-var ErrNotOpen = oci.ErrUnauthorized.Because("this registry has no accounts yet, so it serves only clients on its own " +
-	"machine; there, run flotilla user add NAME --admin, or flotilla settings set open to let everyone push and delete")
+var ErrNotOpen = oci.ErrUnauthorized.Because("this registry has no accounts yet, so it serves only its own machine; " +
+	"there, run flotilla user add NAME --admin, or allow pulls with anonymous.pull in flotilla apply, " +
+	"or run flotilla settings set open to let everyone push and delete")
 
 // Openness is the state of the setting open, which matters only while there are no accounts.
 type Openness int
@@ -85,7 +86,40 @@ func (a *Authority) Openness() Openness {
 	if err != nil || !a.hasNoAccounts(s) {
 		return Closed
 	}
+	return a.opennessOf(s)
+}
+
+// opennessOf tells a node that has no mesh yet, and so no settings, from a member of a mesh that lacks the setting.
+func (a *Authority) opennessOf(s *snapshot) Openness {
+	if a.meshID() == "" {
+		return Closed
+	}
 	return s.openness
+}
+
+// IsOpenIn reports whether every client may do everything at this node, by the settings in from, which may be a plan.
+func (a *Authority) IsOpenIn(from settings.Reader) (bool, error) {
+	openness, err := LoadOpenness(from, a.nodeName)
+	if err != nil || openness == Closed {
+		return false, err
+	}
+
+	records, err := from.List(settingsPrefix)
+	return err == nil && a.hasNoAccounts(a.parseSettings(records)), err
+}
+
+// StageOpen adds a change of the setting open to a plan.
+func StageOpen(p *settings.Plan, isOpen bool) error {
+	records, err := p.List(openKey)
+	var revision uint64
+	if len(records) > 0 && records[0].Key == openKey {
+		revision = records[0].Revision
+	}
+
+	change := OpenSetting(isOpen)
+	change.If = &revision
+	p.Stage(change)
+	return err
 }
 
 // IsOpenTo reports whether the client of r may do everything without a login, except use the admin API.
@@ -95,7 +129,7 @@ func (a *Authority) IsOpenTo(r *http.Request) bool {
 }
 
 func (a *Authority) isOpenTo(s *snapshot, p Principal) bool {
-	return p.external == nil && a.hasNoAccounts(s) && (p.isLocal || s.openness != Closed)
+	return p.external == nil && a.hasNoAccounts(s) && (p.isLocal || a.opennessOf(s) != Closed)
 }
 
 // IsReadableByAllClients reports whether every client that may pull anything may also pull repo.

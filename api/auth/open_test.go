@@ -174,12 +174,38 @@ func TestUpgradedMeshIsOpenUntilItHasAnAccount(t *testing.T) {
 	wantErr(t, "add an account", err, nil)
 	wantErr(t, "the job with an account", n.CloseAfterUpgrade(ctxOf(t)), nil)
 	wantErr(t, "the job again", n.CloseAfterUpgrade(ctxOf(t)), nil)
-	wantErr(t, "remove the account", errorOf(n.RemoveAccount(ctxOf(t), "test", "root", true)), nil)
+	if got := mustSucceed(auth.LoadOpenness(n.replica, "other")); got != auth.Closed {
+		t.Errorf("with an account, the stored setting is %v, want it closed", got)
+	}
+}
 
-	other := newNode(t, n.agreed, morning(), func(cfg *auth.Config) { cfg.Node = "other" })
-	wantServed(t, "after the account's removal", other, requestFrom(remoteAddress), false)
-	if got := other.OpenWarnings(); len(got) > 0 {
-		t.Errorf("after the account's removal, the warnings are %q, want none", got)
+func TestRemovingTheLastAccountOpensNothing(t *testing.T) {
+	for name, n := range map[string]*node{
+		"an open mesh":     newMeshWithOpen(t, true),
+		"an upgraded mesh": newNode(t, newAgreed(), morning(), nil),
+	} {
+		if !mustSucceed(n.IsOpenIn(n.replica)) {
+			t.Errorf("%s is not open", name)
+		}
+		_, _, err := n.AddUser(ctxOf(t), "test", "root", rootPassword, true)
+		wantErr(t, "add an account", err, nil)
+		if mustSucceed(n.IsOpenIn(n.replica)) {
+			t.Errorf("%s is open with an account", name)
+		}
+
+		wantErr(t, "remove the account", errorOf(n.RemoveAccount(ctxOf(t), "test", "root", true)), nil)
+
+		wantServed(t, name, n, requestFrom(remoteAddress), false)
+		if got := n.OpenWarnings(); len(got) > 0 || mustSucceed(n.IsOpenIn(n.replica)) {
+			t.Errorf("%s is open again, with the warnings %q", name, got)
+		}
+	}
+}
+
+func TestNodeWithoutAMeshIsNotOpen(t *testing.T) {
+	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.Mesh = func() string { return "" } })
+	if n.IsOpenTo(requestFrom(remoteAddress)) || len(n.OpenWarnings()) > 0 || !n.IsOpenTo(requestFrom(localAddress)) {
+		t.Errorf("the node is %v with the warnings %q, want only local clients", n.Openness(), n.OpenWarnings())
 	}
 }
 

@@ -102,7 +102,7 @@ func (l ruleList) explainOverriddenRule(i int) string {
 		"move it above %s, or remove it", strings.Join(names, " and "), names[0])
 }
 
-// explainLostDenial says which earlier rule grants an account a pattern that rule i denies it. It returns "" if
+// explainLostDenial says which earlier rule grants an account repositories that rule i denies it. It returns "" if
 // there is none, or if rule i is no denial.
 func (l ruleList) explainLostDenial(i int) string {
 	if l.compiled[i].allow != 0 {
@@ -110,7 +110,9 @@ func (l ruleList) explainLostDenial(i int) string {
 	}
 
 	for k, pattern := range l.rules[i].Repositories {
-		overriding := l.listOverridingRules(i, pattern)
+		overriding := slices.Concat(l.listOverridingRules(i, pattern), l.listCrossingGrants(i, pattern))
+		slices.Sort(overriding)
+
 		for n, entry := range l.rules[i].Who {
 			who := subjectOfEntry(entry)
 			who.groups = append(who.groups, l.groupsOf(entry)...)
@@ -136,6 +138,23 @@ func (l ruleList) listOverridingRules(i int, pattern string) (indexes []int) {
 			continue
 		}
 		if len(oci.UncoveredPatterns([]string{pattern}, l.rules[j].Repositories)) == 0 {
+			indexes = append(indexes, j)
+		}
+	}
+	return indexes
+}
+
+// listCrossingGrants returns the indexes of the earlier rules that grant a part of pattern, which rule i denies. A grant
+// of nothing but denied repositories is a deliberate exception, and does not count.
+func (l ruleList) listCrossingGrants(i int, pattern string) (indexes []int) {
+	if l.addsUp {
+		return nil
+	}
+
+	overlaps := func(granted string) bool { return oci.PatternsOverlap(granted, pattern) }
+	for j, earlier := range l.rules[:i] {
+		wider := oci.UncoveredPatterns(earlier.Repositories, l.rules[i].Repositories)
+		if l.compiled[j].allow != 0 && slices.ContainsFunc(wider, overlaps) {
 			indexes = append(indexes, j)
 		}
 	}

@@ -105,9 +105,13 @@ func TestRuleThatCannotApplyIsRefused(t *testing.T) {
 		{rules: "ann | a | pull; bob | a | pull; ann bob | a | push", want: "first by rules[0] and rules[1]"},
 		{rules: "* | a/** | pull; bob | b a/secret |", want: "does not deny repositories[1] to who[0]"},
 		{rules: "group:staff | a/** | pull; bob ann | a/secret |", want: "does not deny repositories[0] to who[1]"},
+		{rules: "* | team/** | pull; guest | **/secret/** |", want: "does not deny repositories[0] to who[0]"},
 		{rules: "ann | a/b | pull; * | a/** |", addsUp: true, want: "rules[0] of the access policy never applies"},
 
 		{rules: "guest | team/secret/** |; * | team/** | pull"},
+		{rules: "guest | **/secret/** |; * | team/** | pull"},
+		{rules: "* | hr/public/** shop/** | pull; * | hr/** |"},
+		{rules: "ann | */public | pull; * | hr/** |"},
 		{rules: "* | team/** | pull; guest | teams/secret |"},
 		{rules: "* | team/* | pull; guest | team/secret/** |"},
 		{rules: "ann | team/** | pull; anne | team/secret |"},

@@ -96,6 +96,38 @@ func UncoveredPatterns(patterns, by []string) (uncovered []string) {
 	return uncovered
 }
 
+// PatternsOverlap reports whether some repository name may match both patterns.
+func PatternsOverlap(a, b string) bool {
+	componentsOverlap := func(x, y string) bool {
+		return globsOverlap([]byte(x), []byte(y), '*', func(x, y byte) bool { return x == y })
+	}
+	return globsOverlap(strings.Split(a, "/"), strings.Split(b, "/"), "**", componentsOverlap)
+}
+
+// globsOverlap reports whether some sequence matches both a and b, in which wildcard matches any sequence.
+func globsOverlap[T comparable](a, b []T, wildcard T, symbolsOverlap func(x, y T) bool) bool {
+	// In the round for i, overlaps[j] is the answer for a[i:] and b[j:], and previous[j] that for a[i+1:] and b[j:].
+	var overlaps []bool
+	for i := len(a); i >= 0; i-- {
+		previous := overlaps
+		overlaps = make([]bool, len(b)+1)
+
+		for j := len(b); j >= 0; j-- {
+			hasA, hasB := i < len(a), j < len(b)
+			switch {
+			case (hasA && a[i] == wildcard) || (hasB && b[j] == wildcard):
+				// The wildcard ends here, or takes the other pattern's next symbol.
+				overlaps[j] = (hasA && previous[j]) || (hasB && overlaps[j+1])
+			case hasA && hasB:
+				overlaps[j] = previous[j+1] && symbolsOverlap(a[i], b[j])
+			default:
+				overlaps[j] = !hasA && !hasB
+			}
+		}
+	}
+	return overlaps[0]
+}
+
 // WidensFilter reports whether the patterns next may admit a name that the patterns old do not. An empty
 // list admits all names.
 func WidensFilter(old, next []string) bool {

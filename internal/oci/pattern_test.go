@@ -92,3 +92,23 @@ func TestWidensFilter(t *testing.T) {
 		}
 	}
 }
+
+func TestPatternsOverlap(t *testing.T) {
+	for pair, want := range map[[2]string]bool{
+		{"team/**", "**/secret/**"}: true,
+		{"team/**", "team"}:         true,
+		{"*/app", "hr/**"}:          true,
+		{"a*", "*b"}:                true,
+		{"a*c/x", "ab*/*"}:          true,
+		{"team/**", "teams/**"}:     false,
+		{"team/*", "team"}:          false,
+		{"team/*", "*/a/b"}:         false,
+		{"a*", "b*"}:                false,
+		{"**/a", "**/b"}:            false,
+		{"*-dev/x", "*-prod/x"}:     false,
+	} {
+		if oci.PatternsOverlap(pair[0], pair[1]) != want || oci.PatternsOverlap(pair[1], pair[0]) != want {
+			t.Errorf("%s and %s: want an overlap: %t", pair[0], pair[1], want)
+		}
+	}
+}

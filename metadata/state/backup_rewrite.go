@@ -14,7 +14,7 @@ import (
 // members.
 //
 // If the backup has no settings, the mesh keeps its own: restoring images must not erase the
-// accounts and the access policy. Founding settings do not count for that, and are replaced one by one.
+// accounts and the access policy. The mesh also keeps its founding settings, so a restore never opens it.
 // The record of the cluster is the mesh's, with the additions of adoptZoneSettings.
 type backupRewriter struct {
 	streamWriter
@@ -135,20 +135,13 @@ func (r *backupRewriter) writeMeshConfiguration() {
 func describesImages(key []byte) bool { return len(key) > 1 && key[0] == keySetting && key[1] == '~' }
 
 // isFoundingSetting reports whether key is that of a setting with which a mesh is created. Such names begin with
-// an exclamation mark, so they sort before all others. Old backups lack them, and must not erase them.
+// an exclamation mark, so they sort before all others. They belong to the mesh, like its identity.
 func isFoundingSetting(key []byte) bool { return len(key) > 1 && key[0] == keySetting && key[1] == '!' }
 
-// writeFoundingSettingsBefore writes the mesh's pending founding settings that sort before key, and discards the
-// one that key replaces.
+// writeFoundingSettingsBefore writes the mesh's pending founding settings that sort before key.
 func (r *backupRewriter) writeFoundingSettingsBefore(key []byte) {
-	for len(r.meshRecords) > 0 && isFoundingSetting(r.meshRecords[0].key) {
-		order := bytes.Compare(r.meshRecords[0].key, key)
-		if order > 0 {
-			return
-		}
-		if order < 0 {
-			r.writeRecord(r.meshRecords[0].key, r.meshRecords[0].value)
-		}
+	for len(r.meshRecords) > 0 && isFoundingSetting(r.meshRecords[0].key) && bytes.Compare(r.meshRecords[0].key, key) < 0 {
+		r.writeRecord(r.meshRecords[0].key, r.meshRecords[0].value)
 		r.meshRecords = r.meshRecords[1:]
 	}
 }
@@ -173,7 +166,7 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 		return r.restoreDefaultGoal(key, value)
 	}
 	if isFoundingSetting(key) {
-		return r.writeSetting(key, value)
+		return nil
 	}
 	if describesImages(key) {
 		r.writeMeshConfiguration()

@@ -49,12 +49,12 @@ func TestRewrite(t *testing.T) {
 func TestFoundingSettingsAndFactsDoNotReplaceTheConfiguration(t *testing.T) {
 	t.Parallel()
 	for want, inBackup := range map[string][]string{
-		"!b=own !d=own user/own=own ~own=own":         {},
-		"!b=own !d=own user/own=own ~old=old":         {"~old"},
-		"!b=own !d=own user/old=old ~old=old":         {"user/old", "~old"},
-		"!a=old !b=old !d=own user/own=own ~own=own":  {"!a", "!b"},
-		"!b=own !c=old !d=own !e=old user/old=old":    {"!c", "!e", "user/old"},
-		"!b=own !bb=old !d=old user/own=own ~old=old": {"!bb", "!d", "~old"},
+		"!b=own !d=own user/own=own ~own=own": {},
+		"!b=own !d=own user/own=own ~old=old": {"~old"},
+		"!b=own !d=own user/old=old ~old=old": {"user/old", "~old"},
+		"!b=own !d=own user/own=own ~a=old":   {"!a", "!b", "~a"},
+		"!b=own !d=own user/old=old":          {"!c", "!e", "user/old"},
+		"!b=own !d=own user/own=own ~b=old":   {"!bb", "!d", "~b"},
 	} {
 		old, own := newReplica(t), newReplica(t)
 		old.applyInTurn(founderOfLevel(FeatureLevel))

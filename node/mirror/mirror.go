@@ -91,6 +91,8 @@ type Config struct {
 	IsReadOnly func() bool
 	// RoomWaiter is optional. It returns nil unless background copies may wait for disk space.
 	RoomWaiter func() oci.RoomWaiter
+	// IsOpenIn is optional; see upstreams.Config.
+	IsOpenIn func(from settings.Reader) (bool, error)
 	// AdviseOnUpstream is optional; see upstreams.Config.
 	AdviseOnUpstream func(p *settings.Plan, u admin.Upstream, folder string) error
 	// AnonymousPatterns is optional; see upstreams.Config.

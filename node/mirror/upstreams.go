@@ -22,6 +22,7 @@ func (m *Mirror) openSettings() {
 		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
 		Advise: m.AdviseOnUpstream, Log: m.Log,
 		AnonymousPatterns: m.AnonymousPatterns,
+		IsOpenIn:          m.IsOpenIn,
 		IsFromCentre:      func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
 		SiteList:          m.SiteList,
 	})
@@ -45,6 +46,11 @@ type noRepositories struct{}
 // Repositories implements upstreams.Catalog.
 func (noRepositories) Repositories(context.Context, metadata.Page, func(string) bool) (metadata.List[string], error) {
 	return metadata.List[string]{}, nil
+}
+
+// FindUnsafe is the settings.UnsafeFinder for upstreams.
+func (m *Mirror) FindUnsafe(from settings.Reader) ([]settings.UnsafeEntry, error) {
+	return m.upstreams.FindUnsafe(from)
 }
 
 // Sections returns the mirror's sections of the configuration document: upstreams, then syncs.

@@ -24,8 +24,8 @@ func stageOpen(p *settings.Plan, given admin.MeshSettings, src *settings.Source)
 	}
 
 	stored, err := auth.LoadOpenness(p, "")
-	if err == nil && stored != wanted {
-		p.Stage(auth.OpenSetting(given.Open))
+	if err != nil || stored == wanted {
+		return err
 	}
-	return err
+	return auth.StageOpen(p, given.Open)
 }

@@ -217,7 +217,7 @@ start_other() {
 
 check_mirror() {
   FLOTILLA_SERVER=http://$mirror FLOTILLA_SECRET_FILE=$work/data/mirror/mesh.secret \
-    "$flotilla" upstream add '*' --url "http://$host" --username root --password-stdin <<<root-password
+    "$flotilla" upstream add '*' --url "http://$host" --allow '**' --username root --password-stdin <<<root-password
   serves "$mirror" team/app "$work/image" v1
   refused ': 40[134] ' walk "$mirror" private/app v1
   say "another mesh mirrors what its account at the token server may pull" >"$work/summary"

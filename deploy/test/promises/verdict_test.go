@@ -11,10 +11,11 @@ import (
 )
 
 // claimsService reports whether the status says that pushes and pulls work. That is so if the health is ok, or only
-// tells of what no repair ends: changes that a recovery has lost, or a blocked image in a pod.
+// tells of what no repair ends: changes that a recovery has lost, a blocked image in a pod, or another member's full disk.
 func claimsService(status admin.Status) bool {
 	return status.Health == "ok" || slices.ContainsFunc(status.Warnings, func(w admin.Warning) bool {
-		return (w.Code == "recovery-loss" || w.Code == "blocked-running") && strings.HasSuffix(status.Health, w.Message)
+		isOtherDiskFull := w.Code == "disk-full" && w.Node != status.Node.Name
+		return (w.Code == "recovery-loss" || w.Code == "blocked-running" || isOtherDiskFull) && strings.HasSuffix(status.Health, w.Message)
 	})
 }
 

@@ -24,7 +24,7 @@ func MirrorsAllPrivateImages(spec admin.Upstream) bool {
 
 // FindUnsafe is the settings.UnsafeFinder for the upstreams whose private images anonymous clients can all pull. An
 // offline upstream counts too, because its cached images are served.
-func FindUnsafe(from settings.Reader) (entries []settings.UnsafeEntry, err error) {
+func (s *Store) FindUnsafe(from settings.Reader) (entries []settings.UnsafeEntry, err error) {
 	set, err := loadSet(newTable(nil), from) // the Store logs the rows that cannot be read
 	if err != nil {
 		return nil, err
@@ -33,15 +33,24 @@ func FindUnsafe(from settings.Reader) (entries []settings.UnsafeEntry, err error
 	if err != nil {
 		return nil, err
 	}
+	isOpen := false
+	if s.cfg.IsOpenIn != nil {
+		if isOpen, err = s.cfg.IsOpenIn(from); err != nil {
+			return nil, err
+		}
+	}
 
 	for _, folder := range slices.Sorted(maps.Keys(set.byFolder)) {
 		u := set.byFolder[folder]
 		if !MirrorsAllPrivateImages(u.Spec()) {
 			continue
 		}
+		if isOpen {
+			entries = append(entries, u.describeExposure("settings.open", "the setting open", "add an account", ""))
+		}
 		for _, pattern := range anonymous {
 			if u.isOpenedBy(pattern) {
-				entries = append(entries, u.describeExposure(pattern))
+				entries = append(entries, u.describeExposure("anonymous", "anonymous.pull", "narrow anonymous.pull", pattern))
 			}
 		}
 	}
@@ -69,8 +78,8 @@ func (u *Upstream) isOpenedBy(text string) bool {
 	return false
 }
 
-// describeExposure returns the entry for an upstream that the anonymous pattern opens.
-func (u *Upstream) describeExposure(pattern string) settings.UnsafeEntry {
+// describeExposure returns the entry for an upstream that cause opens. pattern is empty for an open mesh.
+func (u *Upstream) describeExposure(path, cause, remedy, pattern string) settings.UnsafeEntry {
 	// The identity leaves out what exposes nothing more, so that a password or a certificate can be renewed.
 	exposed := admin.Upstream{
 		Host:     u.Folder,
@@ -83,24 +92,27 @@ func (u *Upstream) describeExposure(pattern string) settings.UnsafeEntry {
 
 	return settings.UnsafeEntry{
 		Identity: fmt.Sprintf("%s, certificate %t, anonymous %s", exposed.Describe(), u.ClientCert != "", pattern),
-		Path:     "anonymous",
-		Message: fmt.Sprintf("anonymous.pull opens all of %s, with the private images that the mesh's credentials "+
-			"can read there: narrow anonymous.pull, or name the repositories to mirror in the upstream's allow, "+
-			"as with %s --allow PATTERN; '**' publishes them all", u.Host, u.setCommand()),
+		Path:     path,
+		Message: fmt.Sprintf("%s opens all of %s, with the private images that the mesh's credentials "+
+			"can read there: %s, or name the repositories to mirror in the upstream's allow, "+
+			"as with %s --allow PATTERN; '**' publishes them all", cause, u.Host, remedy, u.setCommand()),
 	}
 }
 
 // Section returns the section "upstreams" of the configuration document.
 func (s *Store) Section() settings.Section {
-	return reviewedSection{settings.ListSection("upstreams", s)}
+	return reviewedSection{settings.ListSection("upstreams", s), s}
 }
 
 // reviewedSection also checks a document that changes only the access policy.
-type reviewedSection struct{ settings.Section }
+type reviewedSection struct {
+	settings.Section
+	store *Store
+}
 
 // NewDraft implements settings.Section.
 func (s reviewedSection) NewDraft() settings.Draft {
 	draft := s.Section.NewDraft()
-	draft.Review = func(_ context.Context, p *settings.Plan) error { return p.RefuseNewUnsafe(FindUnsafe) }
+	draft.Review = func(_ context.Context, p *settings.Plan) error { return p.RefuseNewUnsafe(s.store.FindUnsafe) }
 	return draft
 }

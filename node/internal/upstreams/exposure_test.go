@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
-	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // storeUnchecked writes a setting as an upgrade or a restore leaves it.
@@ -145,7 +144,7 @@ func TestEditsDoNotExposePrivateImages(t *testing.T) {
 		m := newMemoryMesh()
 		m.add(t, row.stored)
 		storeAnonymous(t, m.cfg.Settings, "**")
-		lines, err := settings.DescribeUnsafe(m.cfg.Settings, upstreams.FindUnsafe)
+		lines, err := settings.DescribeUnsafe(m.cfg.Settings, m.Store.FindUnsafe)
 		if isExposed := row.stored.Deny != nil; err != nil || (len(lines) == 1) != isExposed {
 			t.Errorf("%s: the status says %q and %v, want a warning: %t", name, lines, err, isExposed)
 		}

@@ -37,6 +37,8 @@ type Config struct {
 	Unseal func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
 	// AnonymousPatterns returns the patterns of the repositories that anonymous clients may pull.
 	AnonymousPatterns func() []string
+	// IsOpenIn is optional. It reports whether the settings in from let every client pull everything.
+	IsOpenIn func(from settings.Reader) (bool, error)
 	// IsFromCentre is optional. It reports whether a site list has filled a repository, as from a bundle
 	// before the enrolment. Such a repository is not the mesh's own.
 	IsFromCentre func(repo string) bool
@@ -198,7 +200,7 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		return err
 	}
 
-	p.AfterStaging(func() error { return p.RefuseNewUnsafe(FindUnsafe) })
+	p.AfterStaging(func() error { return p.RefuseNewUnsafe(s.FindUnsafe) })
 	if s.cfg.Advise != nil {
 		p.AfterStaging(func() error { return s.cfg.Advise(p, spec, folder) })
 	}

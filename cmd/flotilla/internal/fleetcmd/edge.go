@@ -98,7 +98,8 @@ func parseSizeFlag(c *cobra.Command, flag, text string) (*int64, error) {
 func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error {
 	err := cli.PrintResult(c, asJSON, token, func(out io.Writer, token admin.EnrolmentToken) error {
 		fmt.Fprintf(c.ErrOrStderr(), "This enrolment token is shown only once, and expires at %s. Store it in a file at the site, and run there:\n"+
-			"  flotilla serve --edge-of URL --edge-token-file FILE\n", cli.FormatTimestamp(token.Expires))
+			"  flotilla serve --edge-of URL --edge-token-file FILE\n"+
+			"For clients on other machines, the site then needs anonymous.pull or accounts of its own.\n", cli.FormatTimestamp(token.Expires))
 		_, err := fmt.Fprintln(out, token.Token)
 		return err
 	})
