@@ -106,6 +106,7 @@ func TestRuleThatCannotApplyIsRefused(t *testing.T) {
 		{rules: "* | a/** | pull; bob | b a/secret |", want: "does not deny repositories[1] to who[0]"},
 		{rules: "group:staff | a/** | pull; bob ann | a/secret |", want: "does not deny repositories[0] to who[1]"},
 		{rules: "* | team/** | pull; guest | **/secret/** |", want: "does not deny repositories[0] to who[0]"},
+		{rules: "* | team/* | pull; guest | team/secret/** |", want: "does not deny repositories[0] to who[0]"},
 		{rules: "ann | a/b | pull; * | a/** |", addsUp: true, want: "rules[0] of the access policy never applies"},
 
 		{rules: "guest | team/secret/** |; * | team/** | pull"},
@@ -113,7 +114,7 @@ func TestRuleThatCannotApplyIsRefused(t *testing.T) {
 		{rules: "* | hr/public/** shop/** | pull; * | hr/** |"},
 		{rules: "ann | */public | pull; * | hr/** |"},
 		{rules: "* | team/** | pull; guest | teams/secret |"},
-		{rules: "* | team/* | pull; guest | team/secret/** |"},
+		{rules: "* | team/* | pull; guest | team/secret/* |"},
 		{rules: "ann | team/** | pull; anne | team/secret |"},
 		{rules: "ci-web | a | pull; ci-* | a |"},
 		{rules: "group:a | a | pull; group:ab | a |"},
