@@ -64,6 +64,7 @@ takes_changes_while_open() {
 
 # obeys_setting_open: either answer of the operator ends the warning.
 obeys_setting_open() {
+  local asking=()
   answers_strangers 200 202
 
   manage settings set open false --yes
@@ -83,8 +84,7 @@ restores_metadata() {
   manage tags team/app | grep -w v1
   survives_node
 
-  # The new mesh may have become as open as the old one, but not silently.
-  answers_strangers 401 401 || warns mesh-open .
+  answers_strangers 401 401
   say "three new zones take the backup without blobs, with its tags and \"survive node\"" >"$work/summary"
 }
 
