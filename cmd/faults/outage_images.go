@@ -44,7 +44,8 @@ func (w *world) makePromises(ctx context.Context) (*outer, []promise, error) {
 	s := promiseSetup{w: w, upstream: &outer{Server: server}, random: rand.New(rand.NewPCG(w.seed, 1<<35))}
 	user, password := server.Account()
 	err = w.adminWithInput(ctx, w.mesh[0], password,
-		"upstream", "add", server.Host, "--url", server.URL, "--check-after", "1s", "--username", user, "--password-stdin")
+		"upstream", "add", server.Host, "--url", server.URL, "--check-after", "1s",
+		"--username", user, "--password-stdin", "--allow", "**")
 	var all []promise
 	for _, step := range []func(context.Context) ([]promise, error){s.pullImages, s.moveTag, s.pullUpperLayer, s.syncImages, s.pinImages} {
 		if err != nil {

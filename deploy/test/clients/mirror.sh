@@ -259,7 +259,7 @@ for host in $hosts; do
   account=()
   username=$(curl -sf "http://$told/$host/username")
   # Docker Hub is asked without an account, as most do. Google's ends in a line end, which --password-stdin takes off.
-  [[ -z $username || $host =~ ^(docker.io|.*pkg.dev)$ ]] || account=(--username "$username" --password-stdin)
+  [[ -z $username || $host =~ ^(docker.io|.*pkg.dev)$ ]] || account=(--username "$username" --password-stdin --allow '**')
   ((${#account[@]} == 0)) || accounts+=" $host"
   curl -sf -o "$work/password" "http://$told/$host/password"
   url=$(awk -v h="$host" '$1 == h { print $2; exit }' "$work/images")
