@@ -79,19 +79,11 @@ func (a *Authority) hasNoAccounts(s *snapshot) bool {
 	return len(s.accounts) == 0 && !s.hasExternalLogin() && a.htpasswd == nil && !a.acceptsClientCerts
 }
 
-// Openness returns the setting in effect at this node. It is Closed if there are accounts, or if the settings
-// cannot be read.
+// Openness returns the setting in effect at this node. It is Closed if there are accounts, if the settings
+// cannot be read, or if the node has no mesh yet. Such a node tells anyone its status, and Prove refuses the rest.
 func (a *Authority) Openness() Openness {
 	s, err := a.currentSnapshot()
-	if err != nil || !a.hasNoAccounts(s) {
-		return Closed
-	}
-	return a.opennessOf(s)
-}
-
-// opennessOf tells a node that has no mesh yet, and so no settings, from a member of a mesh that lacks the setting.
-func (a *Authority) opennessOf(s *snapshot) Openness {
-	if a.meshID() == "" {
+	if err != nil || !a.hasNoAccounts(s) || a.meshID() == "" {
 		return Closed
 	}
 	return s.openness
@@ -129,7 +121,7 @@ func (a *Authority) IsOpenTo(r *http.Request) bool {
 }
 
 func (a *Authority) isOpenTo(s *snapshot, p Principal) bool {
-	return p.external == nil && a.hasNoAccounts(s) && (p.isLocal || a.opennessOf(s) != Closed)
+	return p.external == nil && a.hasNoAccounts(s) && (p.isLocal || s.openness != Closed)
 }
 
 // IsReadableByAllClients reports whether every client that may pull anything may also pull repo.

@@ -202,10 +202,10 @@ func TestRemovingTheLastAccountOpensNothing(t *testing.T) {
 	}
 }
 
-func TestNodeWithoutAMeshIsNotOpen(t *testing.T) {
+func TestNodeWithoutAMeshDoesNotClaimToBeOpen(t *testing.T) {
 	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.Mesh = func() string { return "" } })
-	if n.IsOpenTo(requestFrom(remoteAddress)) || len(n.OpenWarnings()) > 0 || !n.IsOpenTo(requestFrom(localAddress)) {
-		t.Errorf("the node is %v with the warnings %q, want only local clients", n.Openness(), n.OpenWarnings())
+	if n.Openness() != auth.Closed || len(n.OpenWarnings()) > 0 {
+		t.Errorf("the node is %v with the warnings %q, want it closed and none", n.Openness(), n.OpenWarnings())
 	}
 }
 
