@@ -61,6 +61,16 @@ func TestHomeHidesTheMeshFromStrangers(t *testing.T) {
 	})
 }
 
+func TestPagesTellOtherMachinesThatThereAreNoAccounts(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		b := newRegistry(t, nil).browser()
+		proxied := map[string]string{"Accept": accepts, "X-Forwarded-For": "192.0.2.7"}
+
+		b.send(b.client, "GET", "/", proxied, "").want(200, "flotilla user add NAME --admin").lacks("Log in", "docker push", "oslo")
+		b.send(b.client, "GET", "/images", proxied, "").want(401, "flotilla user add NAME --admin")
+	})
+}
+
 // TestHomeTellsWhatNeedsAPerson: the worst of it is in the title, what needs no action is
 // not, and pages that the client may not see are not linked.
 func TestHomeTellsWhatNeedsAPerson(t *testing.T) {
