@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -224,4 +225,13 @@ func TestHtpasswdClosesOnlyItsNodeAfterAnUpgrade(t *testing.T) {
 
 	wantServed(t, "the node without its file", start("n1", ""), requestFrom(remoteAddress), false)
 	wantServed(t, "a node that never had one", start("n10", ""), requestFrom(remoteAddress), true)
+
+	n := start("n1", "")
+	if mustSucceed(n.IsOpenIn(n.replica)) {
+		t.Error("the settings open the node without its file")
+	}
+
+	_, err := settings.Update(ctxOf(t), n.replica, "test", func(p *settings.Plan) error { return auth.StageOpen(p, true) })
+	wantErr(t, "set open", err, nil)
+	wantServed(t, "the node after the operator has set open", n, requestFrom(remoteAddress), true)
 }
