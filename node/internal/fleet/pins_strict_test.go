@@ -12,11 +12,12 @@ import (
 
 func TestAbsentImageReplacesNoStoredOne(t *testing.T) {
 	t.Parallel()
-	const stored = "pos/pay:v1\npos/till:v1\npos/new:v1"
+	const stored = "pos/pay:v1\npos/pay:v9\npos/till:v1\npos/new:v1"
 	for next, isRefused := range map[admin.NameList]bool{
 		"pos/pay:v1\npos/till:v3":             true,
 		"pos/till:v2\npos/till:v3":            true,
 		"pos/pay:v1\npos/till:v2":             false,
+		"pos/pay:v9\npos/till:v1":             false,
 		"pos/till:v1\npos/till:v3":            false,
 		"pos/till:v1\npos/pay2:v1":            false,
 		"pos/pay:v1\npos/till:v1\npos/new:v2": false,

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // storeUnchecked writes a setting as an upgrade or a restore leaves it.
@@ -136,6 +137,7 @@ func TestEditsDoNotExposePrivateImages(t *testing.T) {
 		"adding credentials":        {anonymous, admin.UpstreamEdit{Username: new("ann")}, true},
 		"clearing allow":            {limited, admin.UpstreamEdit{Allow: []string{}}, true},
 		"another user":              {exposed, admin.UpstreamEdit{Username: new("bob")}, true},
+		"another URL":               {exposed, admin.UpstreamEdit{URL: new("https://other.example")}, true},
 		"clearing deny":             {exposed, admin.UpstreamEdit{Deny: []string{}}, true},
 		"a new password":            {exposed, admin.UpstreamEdit{Password: new("renewed")}, false},
 		"going offline":             {exposed, admin.UpstreamEdit{Offline: new(true)}, false},
@@ -151,6 +153,21 @@ func TestEditsDoNotExposePrivateImages(t *testing.T) {
 
 		_, err = m.Edit(t.Context(), "test", host, row.edit)
 		wantExposure(t, name, err, row.isRefused)
+	}
+}
+
+func TestOpenMeshExposesPrivateImages(t *testing.T) {
+	for _, isOpen := range []bool{false, true} {
+		m := newMemoryMesh()
+		cfg := m.cfg
+		cfg.IsOpenIn = func(settings.Reader) (bool, error) { return isOpen, nil }
+
+		private := admin.Upstream{Host: "hub.example", Username: "ann"}
+		_, err := upstreams.New(cfg).Add(t.Context(), "test", private, admin.UpstreamEdit{})
+
+		if settings.IsUnsafe(err) != isOpen || (isOpen && !strings.Contains(err.Error(), "open opens all of hub.example")) {
+			t.Errorf("adding a private upstream: got %v, want a refusal: %t", err, isOpen)
+		}
 	}
 }
 
