@@ -8,7 +8,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 )
 
@@ -182,12 +181,6 @@ func (b *Blobs) Deltas() (list []DeltaResult, saved []Traffic) {
 
 // ServedDeltas returns how this node has answered the requests of other meshes for deltas, by their result.
 func (b *Blobs) ServedDeltas() map[string]deltas.ServedDeltas { return b.deltas.ServedResults() }
-
-// The largest blobs, in bytes, in the lanes for small and medium deltas. A queue in front of the lanes must keep these classes apart.
-const (
-	MaxSmallLaneSize  = cores.MaxSmallSize
-	MaxMediumLaneSize = cores.MaxMediumSize
-)
 
 type (
 	// DeltaEstimator tells what blobs will take on the link to another mesh.

@@ -131,7 +131,7 @@ func newSimilarImages(n int) (images []image) {
 func TestRecallsAndSmallFixesPassQueuedDeltasAtASite(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		const slots = 5 // for layers of this size
+		const slots = 4 // for layers of this size
 		c := newBusyCentre(t)
 		images := newSimilarImages(42) // more than a pass copies at a time
 		good, bad, bulk := images[0], images[1], images[2:]
@@ -160,7 +160,7 @@ func TestRecallsAndSmallFixesPassQueuedDeltasAtASite(t *testing.T) {
 func TestSiteHasASlotForTheCentresSmallLane(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		const slots = 5 // for layers of this size
+		const slots = 4 // for layers of this size
 		c := newBusyCentre(t)
 		common := make([]byte, 4<<20)
 		rand.Read(common)

@@ -176,8 +176,8 @@ func newScriptedRegistry(t *testing.T, answers ...answer) *scriptedRegistry {
 	s := &scriptedRegistry{answers: answers}
 	s.Registry = newOfflineClient(t, Config{URL: "https://a.invalid", Username: "ann", Password: "secret", Mesh: "own", Borrowed: s})
 	t.Cleanup(func() {
-		if s.openBodies != 0 || len(s.requestSlots) != 0 {
-			t.Errorf("the answers %v have left %d bodies open and %d slots taken, want none", answers, s.openBodies, len(s.requestSlots))
+		if s.openBodies != 0 {
+			t.Errorf("the answers %v have left %d bodies open, want none", answers, s.openBodies)
 		}
 	})
 	return s
@@ -188,7 +188,7 @@ func (s *scriptedRegistry) RoundTrip(req *http.Request) (*http.Response, error) 
 	s.requests = append(s.requests, req)
 	s.openBodies++
 
-	body := &slotBody{ReadCloser: io.NopCloser(strings.NewReader(`{"token":"t"}`)), release: sync.OnceFunc(func() { s.openBodies-- })}
+	body := &releasingBody{ReadCloser: io.NopCloser(strings.NewReader(`{"token":"t"}`)), release: sync.OnceFunc(func() { s.openBodies-- })}
 	resp := &http.Response{StatusCode: a.status, Header: http.Header{}, Body: body, ContentLength: -1, Request: req}
 	if name, value, ok := strings.Cut(a.header, ": "); ok {
 		resp.Header.Set(name, value)

@@ -333,11 +333,6 @@ func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *
 // fetchToken requests a token for a scope. The token server may be on another
 // host. It is the only host besides the registry that receives the password.
 func (r *Registry) fetchToken(ctx context.Context, c challenge, scope string, creds credentials) (Token, error) {
-	release, err := acquireSlot(ctx, r.requestSlots)
-	if err != nil {
-		return Token{}, err
-	}
-	defer release()
 	resp, err := r.sendTokenRequest(ctx, c, scope, creds)
 	if err == nil && r.mayRefuseOnlyScope(resp, scope, creds) {
 		drainAndClose(resp)

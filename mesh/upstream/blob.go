@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // HeadBlob returns the size of a blob in the repository, or -1 if the registry does not report it.
@@ -118,7 +120,7 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 	if off > 0 && off < blob.Size {
 		q.byteRange += strconv.FormatInt(blob.Size-1, 10)
 	}
-	q.downloadSlots = r.downloadSlotsFor(blob.Size)
+	q.transfer = queue.Request{Kind: queue.Blob, Size: cmp.Or(blob.Size, queue.UnknownSize)}
 	resp, err := r.doDeltaRequest(ctx, q)
 	if s := statusCode(err); len(q.deltaHeader) > 0 && s >= 300 && s < 500 && errors.Is(err, oci.ErrUnavailable) {
 		q.deltaHeader = nil // a proxy may have rejected the delta headers
@@ -181,9 +183,9 @@ func (r *Registry) Range(ctx context.Context, repository string, d digest.Digest
 		return nil, err
 	}
 	q.byteRange = fmt.Sprintf("bytes=%d-%d", off, end-1)
-	q.downloadSlots = r.rangeSlots
-	if r.detector.isMesh.Load() && r.cfg.ReceiveWindow == 0 && end-off >= minUnsharedRange {
-		ctx = withOwnConnection(ctx)
+	q.transfer = queue.Request{Kind: queue.Range}
+	if r.detector.isMesh.Load() && end-off >= minUnsharedRange {
+		ctx = WithOwnConnection(ctx)
 	}
 	resp, err := r.doWithAnonymousFallback(ctx, q)
 	if err != nil {
@@ -198,17 +200,6 @@ func (r *Registry) Range(ctx context.Context, repository string, d digest.Digest
 		return nil, r.badResponseError(err)
 	}
 	return resp.Body, nil
-}
-
-// downloadSlotsFor returns the semaphore for the download of a blob; size 0 means unknown.
-func (r *Registry) downloadSlotsFor(size int64) chan struct{} {
-	switch {
-	case size <= 0 || size > mediumBlobSize:
-		return r.largeBlobSlots
-	case size > smallBlobSize:
-		return r.mediumBlobSlots
-	}
-	return r.smallBlobSlots
 }
 
 func (r *Registry) newBlobRequest(repository string, d digest.Digest) (request, error) {

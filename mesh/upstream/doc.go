@@ -5,7 +5,8 @@
 //	blob.go              blob downloads from any offset
 //	lists.go             paged lists of tags and referrers, with size limits
 //	catalog.go           the list of repositories
-//	request.go           sending a request: token retries, redirects, concurrency limits
+//	request.go           sending a request: token retries and redirects
+//	admission.go         each request waits for its turn in package queue
 //	response_body.go     reading a response with a size limit and an idle timeout
 //	auth_token.go        obtaining and caching a token for each repository
 //	auth_challenge.go    parsing WWW-Authenticate

@@ -41,7 +41,7 @@ func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http
 	deadline := time.Now().Add(window)
 	class := q.method + " " + q.kind
 	for {
-		resp, retryAt, err := r.doUnlessPaused(ctx, q, class)
+		resp, retryAt, err := r.doInTurn(ctx, q, class)
 		if retryAt.IsZero() || window == 0 || retryAt.After(deadline) {
 			return resp, err
 		}

@@ -1,7 +1,6 @@
 package upstream
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // Config names a registry and the account to use there.
@@ -46,9 +46,8 @@ type Config struct {
 	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
 	// too. The default is 4 MiB.
 	ReceiveWindow int
-	// MaxBlobs, unless 0, replaces the limit on the concurrent downloads of each class of size. It is for a caller that
-	// orders its downloads itself.
-	MaxBlobs int
+	// Queue orders the requests. All clients of one registry should share one. By default, the client has its own.
+	Queue *queue.Queue
 	// Borrowed is optional. It has open connections to the registry, which spare the handshakes, and gets
 	// each request first. One that it fails to answer is sent over this client's own connections. It is
 	// not used with a ReceiveWindow or a client certificate, which its connections lack.
@@ -94,9 +93,6 @@ type Registry struct {
 	isDockerHub bool
 	transport   *guardedTransport
 
-	// Each request holds a slot of one of these semaphores until its body is closed.
-	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots, rangeSlots chan struct{}
-
 	refusesBlobHead        atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
 	refusesRepeatedHeaders atomic.Bool // see doDeltaRequest
 
@@ -112,19 +108,6 @@ type Registry struct {
 	pacer       pacer
 	detector    meshDetector
 }
-
-// Limits on concurrent requests. Downloads have their own limits by size, so that a tag lookup
-// never waits for a blob, and a small image never waits for large layers.
-const (
-	maxRequests    = 4 // all requests except downloads of blobs
-	maxSmallBlobs  = 4
-	maxMediumBlobs = 4
-	maxLargeBlobs  = 6  // including those of unknown size
-	maxRanges      = 32 // parts of blobs; a client for models reads 16 at once
-
-	smallBlobSize  = 1 << 20 // the largest small blob, in bytes
-	mediumBlobSize = 32 << 20
-)
 
 // dockerHubHosts are Docker Hub's names: in image references, in old configurations, and of its API.
 var dockerHubHosts = []string{"docker.io", "index.docker.io", "registry-1.docker.io"}
@@ -157,14 +140,12 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	if cfg.Host == "" {
 		cfg.Host = base.Host // error messages need a host name
 	}
+	if cfg.Queue == nil {
+		cfg.Queue = new(queue.Queue)
+	}
 	return &Registry{
 		cfg: cfg, base: base, isDockerHub: hub, transport: net,
-		requestSlots:    make(chan struct{}, maxRequests),
-		smallBlobSlots:  make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxSmallBlobs)),
-		mediumBlobSlots: make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxMediumBlobs)),
-		largeBlobSlots:  make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxLargeBlobs)),
-		rangeSlots:      make(chan struct{}, maxRanges),
-		credentials:     newCredentialSource(cfg, base.Host),
+		credentials: newCredentialSource(cfg, base.Host),
 	}, nil
 }
 

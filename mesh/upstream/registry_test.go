@@ -296,8 +296,8 @@ func TestLargeBlobsDoNotDelayOthers(t *testing.T) {
 	r := client(t, s)
 	hold := make(chan struct{})
 	errs := make(chan error)
-	s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs"}, Times: 6})
-	for i := range 10 {
+	s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs"}, Times: 16})
+	for i := range 20 {
 		b := s.Blob(app, "application/octet-stream", slices.Repeat([]byte{byte(i)}, 100_000))
 		b.Size = 1 << 30 // the slot depends on the size in the manifest
 		go func() {
@@ -309,16 +309,16 @@ func TestLargeBlobsDoNotDelayOthers(t *testing.T) {
 			errs <- err
 		}()
 	}
-	for s.Counts().Bytes < 6*50_000 { // each stalls after half of its bytes
+	for s.Counts().Bytes < 16*50_000 { // each stalls after half of its bytes
 		time.Sleep(time.Millisecond)
 	}
 	mustFetch(t, r, app, layer(t, r, app, "v1"))
 	mustFetch(t, r, app, s.Blob(app, "application/octet-stream", make([]byte, 2<<20)))
-	if n := s.Counts().Requests["GET blobs"]; n != 6+2 {
-		t.Errorf("%d requests for blobs, want 6 large ones and the 2 others", n)
+	if n := s.Counts().Requests["GET blobs"]; n != 16+2 {
+		t.Errorf("%d requests for blobs, want 16 large ones and the 2 others", n)
 	}
 	close(hold)
-	for range 10 {
+	for range 20 {
 		if err := <-errs; err != nil {
 			t.Error(err)
 		}

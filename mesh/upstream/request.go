@@ -12,12 +12,12 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // manifestTypes are accepted by every manifest request. Some registries hide an index from clients
@@ -31,11 +31,10 @@ type request struct {
 	repository  string // selects the token
 	kind        string // manifests, blobs, tags or referrers; empty for other requests
 	accept      string
-	byteRange   string      // the Range header; empty for the whole content
-	notFound    *oci.Error  // the error to return for a 404
-	deltaHeader http.Header // headers that offer delta bases; sent only to another mesh
-	// downloadSlots is the semaphore that limits the download of a blob; nil for other requests.
-	downloadSlots chan struct{}
+	byteRange   string        // the Range header; empty for the whole content
+	notFound    *oci.Error    // the error to return for a 404
+	deltaHeader http.Header   // headers that offer delta bases; sent only to another mesh
+	transfer    queue.Request // how the request waits for its turn; the zero value is a client's lookup
 }
 
 // maxRedirects is higher than any known registry needs.
@@ -179,13 +178,8 @@ func (r *Registry) getRoot(ctx context.Context, authorization string) (*http.Res
 
 // sendWithRedirects sends one request and follows its redirects. Other hosts must not see authorization, nor
 // direct it back to the registry. On the registry's own host it goes only to the API, and to a URL that
-// answers 401 without it, because storage refuses a signed URL that comes with credentials. The request holds
-// a request or download slot until the response body is closed.
+// answers 401 without it, because storage refuses a signed URL that comes with credentials.
 func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {
-	release, err := acquireSlot(ctx, cmp.Or(q.downloadSlots, r.requestSlots))
-	if err != nil {
-		return nil, err
-	}
 	u, sent := q.url, authorization
 	for range maxRedirects {
 		if !r.transport.isRegistryURL(u) { // a list's next page can be on another host too
@@ -197,7 +191,6 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 			resp, err = r.sendOnce(ctx, q, u, authorization)
 		}
 		if err != nil {
-			release()
 			if !r.transport.isRegistryURL(u) {
 				err = errors.Join(errOtherHost, err)
 			}
@@ -205,7 +198,6 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 		}
 		next, err := resp.Location()
 		if resp.StatusCode/100 != 3 || err != nil {
-			resp.Body = &slotBody{resp.Body, release}
 			return resp, nil
 		}
 		drainAndClose(resp)
@@ -216,7 +208,6 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 			sent = authorization
 		}
 	}
-	release()
 	return nil, fmt.Errorf("more than %d redirects", maxRedirects)
 }
 
@@ -262,7 +253,7 @@ func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authoriz
 		maps.Copy(req.Header, q.deltaHeader)
 	}
 	timeout := responseHeaderTimeout
-	if q.downloadSlots != nil {
+	if q.transfer.Kind != queue.Lookup {
 		timeout = blobHeaderTimeout
 	}
 	sentAt := time.Now()
@@ -315,23 +306,13 @@ func (r *Registry) CacheScope(ctx context.Context) string {
 	return " via " + digest.FromString(strings.Join(passed, ",")).Encoded() // hashed to bound the key
 }
 
-// acquireSlot waits for a free slot in the semaphore. release may be called more than once.
-func acquireSlot(ctx context.Context, slots chan struct{}) (release func(), err error) {
-	select {
-	case slots <- struct{}{}:
-		return sync.OnceFunc(func() { <-slots }), nil
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
-}
-
-// slotBody is a response body that calls release when it is closed, to free its slot or its context.
-type slotBody struct {
+// releasingBody is a response body that calls release when it is closed, to free its turn or its context.
+type releasingBody struct {
 	io.ReadCloser
 	release func()
 }
 
-func (b *slotBody) Close() error {
+func (b *releasingBody) Close() error {
 	defer b.release()
 	return b.ReadCloser.Close()
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/outbound"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // Timeouts of one request. The timeout for a stalled body is set by whoever reads it.
@@ -41,12 +42,14 @@ type guardedTransport struct {
 	registryURL *url.URL
 	proxy       proxyFunc
 
-	direct   *outbound.Transport // for the registry itself
-	unshared *outbound.Transport // like direct, with HTTP/1.1; see withOwnConnection
-	guarded  *outbound.Transport // for all other hosts; checks each address before it connects
-	proxied  *outbound.Transport // for any host for which a proxy is configured
+	direct          *outbound.Transport // for the registry itself
+	unshared        *outbound.Transport // like direct, with HTTP/1.1; see WithOwnConnection
+	guarded         *outbound.Transport // for all other hosts; checks each address before it connects
+	guardedUnshared *outbound.Transport // like guarded, with HTTP/1.1
+	proxied         *outbound.Transport // for any host for which a proxy is configured
 
-	borrowed http.RoundTripper // Config.Borrowed, or nil
+	borrowed         http.RoundTripper // Config.Borrowed, or nil
+	hasReceiveWindow bool
 
 	clientCertificate tls.Certificate // empty if there is none
 
@@ -71,10 +74,13 @@ func newGuardedTransport(on network.Network, registryURL *url.URL, ca []byte, pr
 	n.unshared = newTransport(on, config)
 	n.unshared.WrapConn = n.direct.WrapConn
 	n.unshared.ForceAttemptHTTP2 = false
-	n.unshared.MaxIdleConnsPerHost = maxRanges
-	n.unshared.MaxIdleConns = maxRanges
+
 	n.guarded = newTransport(on, config)
 	n.guarded.Dialer.CheckIP = n.checkDialAddress
+	n.guardedUnshared = newTransport(on, config)
+	n.guardedUnshared.Dialer.CheckIP = n.checkDialAddress
+	n.guardedUnshared.ForceAttemptHTTP2 = false
+
 	n.proxied = newTransport(on, config)
 	n.proxied.Proxy = proxy
 	return n, nil
@@ -103,14 +109,15 @@ func newTransport(on network.Network, config *tls.Config) *outbound.Transport {
 	t.ForceAttemptHTTP2 = true
 	t.DisableCompression = true // transparent decompression would hide the length and change the bytes
 	t.ExpectContinueTimeout = time.Second
-	t.MaxIdleConnsPerHost = 2 * maxRequests
-	t.MaxIdleConns = 4 * maxRequests
+	t.MaxIdleConnsPerHost = 2 * queue.MaxTransfers // lookups and blobs
+	t.MaxIdleConns = 4 * queue.MaxTransfers
 	t.MaxResponseHeaderBytes = 1 << 20
 	return t
 }
 
 // setReceiveWindow applies Config.ReceiveWindow before the first request.
 func (n *guardedTransport) setReceiveWindow(bytes int) {
+	n.hasReceiveWindow = bytes != 0
 	for _, t := range []*outbound.Transport{n.direct, n.guarded, n.proxied} {
 		t.HTTP2.MaxReceiveBufferPerStream = bytes
 	}
@@ -120,6 +127,7 @@ func (n *guardedTransport) closeIdleConnections() {
 	n.direct.CloseIdleConnections()
 	n.unshared.CloseIdleConnections()
 	n.guarded.CloseIdleConnections()
+	n.guardedUnshared.CloseIdleConnections()
 	n.proxied.CloseIdleConnections()
 }
 
@@ -183,21 +191,23 @@ func (n *guardedTransport) sendWithOptionalCert(req *http.Request, timeout time.
 		cancel(nil)
 		return nil, err
 	}
-	resp.Body = &slotBody{resp.Body, func() { cancel(nil) }}
+	resp.Body = &releasingBody{resp.Body, func() { cancel(nil) }}
 	return resp, nil
 }
 
 type ownConnectionKey struct{}
 
-// withOwnConnection returns a context whose requests to the registry do not share a connection, as they would with
-// HTTP/2. On a lossy link, each connection has its own congestion window.
-func withOwnConnection(ctx context.Context) context.Context {
+// WithOwnConnection returns a context whose requests do not share a connection, as they would with HTTP/2. On a lossy
+// link, each connection has its own congestion window. And a slow reader slows the link at once, where HTTP/2 would
+// first buffer megabytes. It has no effect through a proxy, or with a Config.ReceiveWindow.
+func WithOwnConnection(ctx context.Context) context.Context {
 	return context.WithValue(ctx, ownConnectionKey{}, true)
 }
 
 func (n *guardedTransport) roundTrip(req *http.Request) (*http.Response, error) {
 	isRegistry := n.isRegistryURL(req.URL)
-	if n.borrowed != nil && isRegistry && req.Body == nil { // a body could not be sent twice
+	isUnshared := req.Context().Value(ownConnectionKey{}) != nil && req.URL.Scheme == "https" && !n.hasReceiveWindow
+	if n.borrowed != nil && isRegistry && !isUnshared && req.Body == nil { // a body could not be sent twice
 		if resp, err := n.borrowed.RoundTrip(req); err == nil || req.Context().Err() != nil {
 			return resp, err
 		}
@@ -210,10 +220,12 @@ func (n *guardedTransport) roundTrip(req *http.Request) (*http.Response, error) 
 		return nil, errLocalAddress
 	case proxyURL != nil:
 		return n.sendThroughProxy(req)
-	case isRegistry && req.Context().Value(ownConnectionKey{}) != nil:
+	case isRegistry && isUnshared:
 		return n.unshared.RoundTrip(req)
 	case isRegistry:
 		return n.direct.RoundTrip(req)
+	case isUnshared:
+		return n.guardedUnshared.RoundTrip(req)
 	}
 	return n.guarded.RoundTrip(req)
 }

@@ -253,7 +253,7 @@ func TestEachRequestTakesItsOwnWay(t *testing.T) {
 			req.Body = http.NoBody
 		}
 
-		for _, ctx := range []context.Context{t.Context(), withOwnConnection(t.Context())} {
+		for _, ctx := range []context.Context{t.Context(), WithOwnConnection(t.Context())} {
 			_, err = n.roundTrip(req.WithContext(ctx))
 			if err == nil || !strings.Contains(err.Error(), c.want) || isBorrowed != c.wantBorrowed {
 				t.Errorf("%s: got %v after a borrowed connection: %t; want %q and %t", c.name, err, isBorrowed, c.want, c.wantBorrowed)

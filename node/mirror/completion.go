@@ -198,14 +198,14 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 		}
 	}
 	for _, b := range image.Blobs {
-		req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion}
+		req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion, isAdmitted: true}
 		state := newProgress()
 		if slices.ContainsFunc(image.missing, func(missing oci.Descriptor) bool { return missing.Digest == b.Digest }) {
-			release, err := acquireSlot(ctx, o.m.copyLimitsFor(repo).downloads)
+			release, err := o.limits.admitBackgroundBlob(ctx, b.Size)
 			if err != nil {
 				return err
 			}
-			// Not requestFetch: a client that joined that job would not lift the throttle at the fetcher.
+			// Not requestFetch: a client that joined that job would not raise its priority at the fetcher.
 			_, err = o.m.fetchOnAnyNode(ctx, o.u, req, state)
 			release()
 			if err != nil {

@@ -168,6 +168,7 @@ const (
 type upstreamClient struct {
 	m        *Mirror
 	u        *upstreamConfig
+	limits   *copyLimits        // shared with the other clients of the upstream
 	registry *upstream.Registry // logs in with the account; used by the coordinator
 	storage  *upstream.Registry // downloads blobs with tokens from the coordinator
 	// anonymous repeats the requests of both when the account fails; nil if there is no account.

@@ -115,9 +115,7 @@ type ListCopier struct {
 	lifetime context.Context
 	cancel   context.CancelCauseFunc
 
-	releaseSlots downloadSlots
-	recallSlots  downloadSlots
-	needed       atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
+	needed atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
 
 	lastReceived atomic.Pointer[time.Time] // when bytes of any blob last arrived
 }
@@ -128,7 +126,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	if u == nil || !u.IsCentre() || !u.IsOnline() {
 		return nil, oci.ErrUnavailable.Because("the upstream * is offline or is not the centre: see flotilla upstream list")
 	}
-	client, err := m.newClient(u, limits, maxListBodies)
+	client, err := m.newClient(u, limits)
 	if err != nil {
 		return nil, err
 	}
@@ -136,9 +134,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	client.storage = client.registry // one connection and one token for manifests and blobs
 	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: m.limiterForCentre(limits.Rate)}
 	c.lifetime, c.cancel = context.WithCancelCause(m.background.Context())
-	c.session.limits = &copyLimits{requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1)}
-	c.releaseSlots = newDownloadSlots(limits.Rate)
-	c.recallSlots = newDownloadSlots(limits.Rate)
+	c.session.maxBytesUnderWay = c.maxBytesUnderWay
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {
 		if upstream.IsSilent(err) {
@@ -207,7 +203,7 @@ func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, 
 func (c *ListCopier) Referrers(ctx context.Context, repo string, subject digest.Digest) (referrers []oci.Descriptor, err error) {
 	ctx, release := c.bindContext(ctx)
 	defer release()
-	err = c.session.callUpstream(ctx, func() (err error) {
+	err = c.session.callUpstream(ctx, func(ctx context.Context) (err error) {
 		referrers, err = c.session.client.registry.Referrers(ctx, repo, subject)
 		return err
 	})

@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"io"
 	"sync/atomic"
 	"time"
 
@@ -11,12 +10,10 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 const (
-	// maxListDownloads is how many large blobs of releases a ListCopier downloads at a time, and how many other requests
-	// it sends. Several fill a link with a long round trip.
-	maxListDownloads = 4
 	// ratePerDownload is the part of a limited rate that allows one more download. With less, their
 	// waits for the limiter would count as stalls.
 	ratePerDownload = 256 << 10
@@ -30,9 +27,9 @@ const (
 // downloadConcurrencyFor returns the number of concurrent downloads for a rate.
 func downloadConcurrencyFor(bytesPerSecond int64) int64 {
 	if bytesPerSecond == 0 {
-		return maxListDownloads
+		return queue.DefaultStreams
 	}
-	return min(max(1, bytesPerSecond/ratePerDownload), maxListDownloads)
+	return min(max(1, bytesPerSecond/ratePerDownload), queue.DefaultStreams)
 }
 
 // receiveWindowFor returns the HTTP/2 receive window for one download: one second of data at its share of the
@@ -80,8 +77,8 @@ func (c *ListCopier) KeepOnly(needed map[digest.Digest]bool) {
 
 func (c *ListCopier) copyBlob(ctx context.Context, repo string, b oci.Descriptor, isRecall bool) error {
 	m, u := c.session.m, c.session.u
-	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c, isRecall: isRecall}
-	release, err := c.acquireSlotFor(ctx, req)
+	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c, isRecall: isRecall, isAdmitted: true}
+	release, err := c.admitDownload(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -206,36 +203,4 @@ func (m *Mirror) isFromRemoteCentre(j *fetchJob) bool {
 func (c *ListCopier) isReceiving() bool {
 	last := c.lastReceived.Load()
 	return last != nil && time.Since(*last) < linkSilenceTimeout
-}
-
-// siteBody applies a site's limits to a download while no client waits for it. It fails instead of blocking when they
-// are reached, because the mesh would take a blocked read for a stalled link, and reconnect.
-type siteBody struct {
-	io.ReadCloser
-	ctx       context.Context
-	m         *Mirror
-	job       *fetchJob
-	isAwaited func() bool
-}
-
-// Read implements io.Reader.
-func (b *siteBody) Read(p []byte) (int, error) {
-	if b.isAwaited() {
-		return b.ReadCloser.Read(p)
-	}
-	limiter, err := b.m.checkSiteLimits(b.job)
-	if err != nil {
-		return 0, err
-	}
-	if limiter != nil {
-		p = p[:min(len(p), limiter.Burst())]
-	}
-	n, err := b.ReadCloser.Read(p)
-	if n > 0 && b.job.list != nil {
-		b.job.list.lastReceived.Store(new(time.Now()))
-	}
-	if limiter != nil {
-		_ = limiter.WaitN(b.ctx, n) // fails only after a cancellation, which the next Read reports
-	}
-	return n, err
 }

@@ -2,83 +2,45 @@ package mirror
 
 import (
 	"context"
+	"math"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
-const (
-	// maxTinyListBlob, in bytes, divides the lane of small deltas, whose larger blobs can take minutes on a thin link.
-	maxTinyListBlob = 1 << 20
-	// maxListBodies exceeds all slots of a ListCopier, so that its client has no second queue, in which a recall would wait.
-	maxListBodies = 16
-	// abandonPollInterval is how soon an abandoned download loses its slot.
-	abandonPollInterval = 100 * time.Millisecond
-)
+// abandonPollInterval is how soon an abandoned download loses its turn.
+const abandonPollInterval = 100 * time.Millisecond
 
-// SizeClass groups the blobs of a site list. A blob never has to wait for those of a larger class, whose deltas may take minutes.
-type SizeClass int
-
-const (
-	tinyBlobs SizeClass = iota
-	smallBlobs
-	mediumBlobs
-	largeBlobs
-)
-
-// ClassifySize returns the class of a blob of so many bytes.
-func ClassifySize(bytes int64) SizeClass {
-	switch {
-	case bytes <= maxTinyListBlob:
-		return tinyBlobs
-	case bytes <= mesh.MaxSmallLaneSize:
-		return smallBlobs
-	case bytes <= mesh.MaxMediumLaneSize:
-		return mediumBlobs
-	}
-	return largeBlobs
-}
-
-// downloadSlots limits concurrent downloads. Each channel is a semaphore.
-type downloadSlots struct {
-	shared   chan struct{}
-	reserved map[SizeClass]chan struct{}
-}
-
-func newDownloadSlots(bytesPerSecond int64) downloadSlots {
-	return downloadSlots{
-		shared: make(chan struct{}, downloadConcurrencyFor(bytesPerSecond)),
-		reserved: map[SizeClass]chan struct{}{
-			tinyBlobs:   make(chan struct{}, 1),
-			smallBlobs:  make(chan struct{}, 1),
-			mediumBlobs: make(chan struct{}, 1),
-		},
-	}
-}
-
-// acquire waits for a slot for a blob of the given size, and returns the function that frees it.
-func (s downloadSlots) acquire(ctx context.Context, size int64) (release func(), err error) {
-	reserved := s.reserved[ClassifySize(size)] // nil for a large blob, and so never ready
-	select {
-	case s.shared <- struct{}{}:
-		return func() { <-s.shared }, nil
-	case reserved <- struct{}{}:
-		return func() { <-reserved }, nil
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
-}
-
-// acquireSlotFor waits until the blob of req may be downloaded. A download that is running needs no further slot: in
+// admitDownload waits until the blob of req may be downloaded. A download that is running needs no further turn: in
 // the queue, the next list would lose it, together with a half-rebuilt layer.
-func (c *ListCopier) acquireSlotFor(ctx context.Context, req fetchRequest) (release func(), err error) {
+func (c *ListCopier) admitDownload(ctx context.Context, req fetchRequest) (release func(), err error) {
 	if c.session.m.localFetches.findJob(req) != nil {
 		return func() {}, nil
 	}
-	if req.isRecall {
-		return c.recallSlots.acquire(ctx, req.Size)
+
+	transfer := queue.Request{
+		Priority: queue.Background,
+		Kind:     queue.Blob,
+		Size:     req.Size,
+		Streams:  int(downloadConcurrencyFor(c.limits.Rate)),
+		MaxBytes: c.maxBytesUnderWay,
 	}
-	return c.releaseSlots.acquire(ctx, req.Size)
+	if req.isRecall {
+		transfer.Priority = queue.Recall
+	}
+	return c.session.client.limits.queue.Admit(ctx, transfer)
+}
+
+// maxBytesUnderWay keeps what crosses the link before it is read within the site's rate and budget.
+func (c *ListCopier) maxBytesUnderWay() int64 {
+	limit := int64(math.MaxInt64)
+	if c.limits.Rate > 0 {
+		limit = c.limits.Rate / 2
+	}
+	if c.limits.PrefersDeltas {
+		limit = 0
+	}
+	return limit
 }
 
 // releaseAfterDownload calls release once the download of req has ended, or no list wants it. It does not wait for that.
@@ -89,7 +51,7 @@ func (c *ListCopier) releaseAfterDownload(req fetchRequest, release func()) {
 		release()
 		return
 	}
-	m.background.Start(c.lifetime, func(context.Context) { // a stopping node needs no slots
+	m.background.Start(c.lifetime, func(context.Context) { // a stopping node needs no queue
 		defer release()
 		for !c.hasAbandoned(j) {
 			select {

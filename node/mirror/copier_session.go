@@ -7,30 +7,37 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-// copyLimits limits all background copies from one upstream at one node, so that they neither
+// copyLimits limits all transfers from one upstream at one node, so that background copies neither
 // delay clients nor need much memory, however many tags there are. Each channel is a semaphore.
 type copyLimits struct {
-	requests  chan struct{} // requests to the registry
-	pulls     chan struct{} // manifest downloads that count against the registry's pull limit
-	images    chan struct{} // tags being copied
-	blobs     chan struct{} // blobs being copied by any node
-	downloads chan struct{} // blobs that this node downloads; fewer than upstream.Registry allows
-
-	lastClientRead atomic.Int64 // Unix time in nanoseconds at which blob bytes last arrived for a client
+	queue  queue.Queue
+	pulls  chan struct{} // manifest downloads that count against the registry's pull limit
+	images chan struct{} // tags being copied
+	blobs  chan struct{} // blobs being copied by any node
 }
+
+// maxRequestedBlobs bounds the connections to the fetchers, whose own queues decide when a blob is downloaded.
+const maxRequestedBlobs = 4 * queue.MaxTransfers
 
 func newCopyLimits() *copyLimits {
 	return &copyLimits{
-		requests: make(chan struct{}, 2), pulls: make(chan struct{}, 1), images: make(chan struct{}, 6),
-		blobs: make(chan struct{}, 8), downloads: make(chan struct{}, 2),
+		pulls:  make(chan struct{}, 1),
+		images: make(chan struct{}, queue.MaxTransfers),
+		blobs:  make(chan struct{}, maxRequestedBlobs),
 	}
+}
+
+// admitBackgroundBlob waits until a blob that no client waits for may be downloaded.
+func (l *copyLimits) admitBackgroundBlob(ctx context.Context, size int64) (release func(), err error) {
+	return l.queue.Admit(ctx, queue.Request{Priority: queue.Background, Kind: queue.Blob, Size: size})
 }
 
 // limitsByUpstream holds the copyLimits of each upstream. The zero value is ready to use.
@@ -90,6 +97,8 @@ type copySession struct {
 	checkCurrent func() error
 	// abort is called with the last error when the upstream counts as unreachable.
 	abort func(error)
+	// maxBytesUnderWay is optional; see queue.Request.MaxBytes.
+	maxBytesUnderWay func() int64
 
 	mu         sync.Mutex // guards the fields below
 	waiting    int        // goroutines in waitWithReason
@@ -98,7 +107,7 @@ type copySession struct {
 }
 
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
-	s := &copySession{m: client.m, u: u, client: client, limits: client.m.copyLimits.limitsFor(u.Folder), abort: func(error) {}}
+	s := &copySession{m: client.m, u: u, client: client, limits: client.limits, abort: func(error) {}}
 	s.checkCurrent = s.checkStillOnline
 	return s
 }
@@ -135,7 +144,7 @@ func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() e
 
 // callUpstream sends a request to the registry within the limits for background work. It retries
 // if there is no answer, and for as long as the registry answers 429.
-func (s *copySession) callUpstream(ctx context.Context, request func() error) error {
+func (s *copySession) callUpstream(ctx context.Context, request func(context.Context) error) error {
 	return s.callUpstreamWith(ctx, upstreamRetries(), request)
 }
 
@@ -144,17 +153,17 @@ func upstreamRetries() retryPolicy {
 }
 
 // callUpstreamWith is callUpstream with the given retries.
-func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, request func() error) error {
+func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, request func(context.Context) error) error {
 	err := s.retry(ctx, policy, func() error {
 		if err := s.waitForBackoff(ctx); err != nil {
 			return err
 		}
-		release, err := acquireSlot(ctx, s.limits.requests)
+		release, err := s.limits.queue.Admit(ctx, queue.Request{Priority: queue.Background, MaxBytes: s.maxBytesUnderWay})
 		if err != nil {
 			return err
 		}
 		defer release()
-		if err = request(); ctx.Err() == nil {
+		if err = request(upstream.WithAdmission(ctx)); ctx.Err() == nil {
 			s.client.recordBackgroundResult(err)
 		}
 		return err
@@ -254,7 +263,7 @@ func (s *copySession) waitForPullBudget(ctx context.Context, upstreamRepo, refer
 
 // headManifest returns nil if the upstream has the manifest.
 func (s *copySession) headManifest(ctx context.Context, upstreamRepo, reference string) error {
-	return s.callUpstream(ctx, func() error {
+	return s.callUpstream(ctx, func(ctx context.Context) error {
 		_, err := s.client.registry.Head(ctx, upstreamRepo, reference)
 		return err
 	})

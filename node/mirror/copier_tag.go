@@ -77,7 +77,7 @@ func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier
 
 // listTags sets upstreamTags and hasNoTagList, and returns the tags in the registry's order.
 func (c *tagCopier) listTags(ctx context.Context, retries retryPolicy) (tags []string, err error) {
-	err = c.callUpstreamWith(ctx, retries, func() error {
+	err = c.callUpstreamWith(ctx, retries, func(ctx context.Context) error {
 		tags = nil
 		for tag, err := range c.client.registry.Tags(ctx, c.upstreamRepo) {
 			if err != nil {
@@ -208,7 +208,7 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 
 // resolveAtUpstream returns the digest that the tag names at the upstream, and when the request was sent.
 func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (d digest.Digest, sent time.Time, err error) {
-	err = c.callUpstream(ctx, func() error {
+	err = c.callUpstream(ctx, func(ctx context.Context) error {
 		sent = time.Now()
 		head, err := c.client.registry.Head(ctx, c.upstreamRepo, tag)
 		d = head.Digest
@@ -307,7 +307,7 @@ func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Diges
 // copyReferrers copies the artifacts that refer to subject, and returns their manifests.
 func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (copied []digest.Digest, err error) {
 	var referrers []oci.Descriptor
-	err = c.callUpstream(ctx, func() (err error) {
+	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		referrers, err = c.client.registry.Referrers(ctx, c.upstreamRepo, subject)
 		return err
 	})
@@ -348,7 +348,7 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 			return parsed, nil, err
 		}
 	}
-	err = c.callUpstream(ctx, func() (err error) {
+	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		parsed, body, err = c.client.registry.Manifest(ctx, c.upstreamRepo, d.String())
 		return err
 	})

@@ -93,6 +93,11 @@ func keepOnlyEmptyBase(offer http.Header) http.Header {
 	return offer
 }
 
+// offersLayers reports whether offer names a base other than the empty one.
+func offersLayers(offer http.Header) bool {
+	return slices.ContainsFunc(offer.Values(offeredBasesHeader), func(base string) bool { return base != quotedEmptyBase })
+}
+
 // adjustDeltaResponse corrects the upstream's response headers for a delta request whose bases were filtered.
 // request holds the headers that the mesh asked with, and offer the headers that were actually sent. The mesh
 // does not know about the filtering.
@@ -103,8 +108,7 @@ func adjustDeltaResponse(response, request, offer http.Header) {
 			response.Del(chosenBaseHeader) // so the mesh refuses a delta from a base that was withheld
 		}
 	}
-	hasNoLayers := len(offered) == 0 || slices.Equal(offered, []string{quotedEmptyBase})
-	if len(request) > 0 && hasNoLayers && response.Get(chosenBaseHeader) == "" {
+	if len(request) > 0 && !offersLayers(offer) && response.Get(chosenBaseHeader) == "" {
 		response.Set(deltaResultHeader, "no_base")
 	}
 }

@@ -13,6 +13,7 @@
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_rank.go       which node downloads a blob
+//	fetcher_body.go       a download's priority and rate
 //	fetcher_ranges.go     parts of a blob
 //	fetcher_state.go      what a job shares with the download in package mesh
 //	fetcher_circle.go     downloads of meshes that mirror each other do not wait in a circle
@@ -24,7 +25,6 @@
 //	uncached.go           which listed images lack their layers
 //	passthrough.go        serving what the mesh cannot store, without a quorum or with full disks
 //	eviction.go           which cached blobs are evicted last
-//	throttle.go           background downloads yield to clients
 //	provenance*.go        connects package provenance, and verifies blobs at their upstream
 //	delta_bases.go        which delta bases an upstream may be offered
 //	peers.go              choosing the coordinator; requests to it and to fetchers
@@ -41,7 +41,7 @@
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped
-//	copier_list_slots.go  their order: recalls and small blobs pass large ones
+//	copier_list_slots.go  their turns in the upstream's queue
 //	centre.go             how the upstream that is a site's centre differs from others
 //	attachments.go        how syncs and pins search an upstream for signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
@@ -93,8 +93,8 @@
 //
 // An upstream's coordinator runs its syncs. A run compares each tag at the upstream with the
 // mesh's, and copies what is missing, so an interrupted run is simply repeated. Its outcome is
-// stored as a setting, which the next coordinator reads. Syncs make few requests at a time, and
-// yield to blobs that clients are waiting for. A tag moves only when its new image and its
+// stored as a setting, which the next coordinator reads. Package mesh/upstream/queue orders its requests,
+// and shares the link with clients. A tag moves only when its new image and its
 // signatures are complete.
 //
 // # Referenced and linked blobs

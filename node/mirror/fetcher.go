@@ -50,6 +50,8 @@ type fetchRequest struct {
 
 	list     *ListCopier // set for a download that a site list needs; such a request stays on this node
 	isRecall bool        // the list needs the blob to replace a blocked image
+	// isAdmitted is set if the request has had its turn in this node's queue for the upstream.
+	isAdmitted bool
 
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
@@ -467,6 +469,9 @@ func (m *Mirror) availableClient(repo string) (*upstreamClient, error) {
 	return o, err
 }
 
+// minUnsharedDownload is the size in bytes from which a background download is worth a connection of its own.
+const minUnsharedDownload = 1 << 20
+
 // openUpstreamBlob requests j's blob from its upstream at the given offset. The body may be a delta
 // if deltaHeader offers bases.
 func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, deltaHeader http.Header) (io.ReadCloser, int64, http.Header, error) {
@@ -491,6 +496,15 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if j.isOnlyForList() && !j.list.limits.PrefersDeltas && m.areBasesTooSmall(ctx, j, offer) {
 		offer = keepOnlyEmptyBase(offer)
 	}
+	if j.isAdmitted {
+		ctx = upstream.WithAdmission(ctx)
+	}
+
+	// A download that may have to yield needs its own connection. A delta may be smaller than the handshake.
+	if !j.interest.IsAwaited() && j.Size-off > minUnsharedDownload && !offersLayers(offer) {
+		ctx = upstream.WithOwnConnection(ctx)
+	}
+
 	stats := m.statsFor(u.Host)
 	cause := j.statsCause()
 	var size int64
@@ -514,7 +528,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	}
 	adjustDeltaResponse(header, deltaHeader, offer)
 	stats.countReceived(cause, 0, off == 0)
-	return m.throttle(ctx, j, &countingBody{body, stats, cause}, j.interest.IsAwaited), size, header, nil
+	return o.limitBody(ctx, j, &countingBody{body, stats, cause}, size-off, j.interest.IsAwaited), size, header, nil
 }
 
 // checkBlobSize returns the size of j's blob. announced is the size that the upstream reported, or

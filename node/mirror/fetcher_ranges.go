@@ -43,7 +43,7 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 		// The download keeps these bytes, so its stream will not begin at 0. Any other is counted with its stream.
 		stats.countReceived(cause, 0, r.Start == 0 && (j.Partial || isAwaited))
 	}
-	return m.throttle(ctx, j, &countingBody{body, stats, cause}, func() bool { return isAwaited }), nil
+	return o.limitBody(ctx, j, &countingBody{body, stats, cause}, r.End-r.Start, func() bool { return isAwaited }), nil
 }
 
 // fetchAgain has d fetched once more in the background, for a download that has lost its source although the fetch

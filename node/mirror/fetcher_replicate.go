@@ -34,13 +34,14 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 		ctx = oci.WithRoomWaiter(ctx, waiter)
 	}
 	if !m.Held(j.Digest) {
-		release, err := acquireSlot(ctx, m.copyLimitsFor(j.Repo).downloads)
+		release, err := m.copyLimitsFor(j.Repo).admitBackgroundBlob(ctx, j.Size)
 		if err != nil {
 			return err
 		}
 		defer release()
 		req := j.fetchRequest
 		req.Hold = false
+		req.isAdmitted = true
 		fetch := func() error { return m.startLocalFetch(ctx, req).wait(ctx) }
 		if err := oci.AwaitRoom(ctx, "", j.Size, fetch(), fetch); err != nil {
 			return err

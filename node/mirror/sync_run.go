@@ -143,7 +143,7 @@ func (r *syncCopier) listRepositories(ctx context.Context) (names []string, err 
 		return r.plan.CoversRepo(set, r.u.LocalName(name)) && r.u.Allows(name)
 	}
 	isCachedOnly := false
-	err = r.callUpstream(ctx, func() (err error) {
+	err = r.callUpstream(ctx, func(ctx context.Context) (err error) {
 		shadowed := 0
 		defer r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Shadowed = shadowed })
 		names = nil

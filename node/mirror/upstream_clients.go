@@ -25,7 +25,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	if old != nil && old.u.Revision == u.Revision {
 		return old, nil
 	}
-	o, err := m.newClient(u, ListLimits{}, 0)
+	o, err := m.newClient(u, ListLimits{})
 	if err != nil {
 		return nil, err
 	}
@@ -41,12 +41,12 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 }
 
 // newClient returns a client for u. list is zero unless the client is a ListCopier's.
-func (m *Mirror) newClient(u *upstreamConfig, list ListLimits, maxBlobs int) (o *upstreamClient, err error) {
-	o = &upstreamClient{m: m, u: u}
+func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClient, err error) {
+	o = &upstreamClient{m: m, u: u, limits: m.copyLimits.limitsFor(u.Folder)}
 	o.lists.MaxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, Network: m.Network}
 	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, u.IsCentre()
-	cfg.MaxBlobs = maxBlobs
+	cfg.Queue = &o.limits.queue
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -184,7 +185,7 @@ func (c *entryCopy) chooseLane(blobs []oci.Descriptor) lane {
 		return lane{}
 	}
 	largest := slices.MaxFunc(blobs, func(a, b oci.Descriptor) int { return cmp.Compare(a.Size, b.Size) })
-	return lane{isRecall: c.entry.isRecall(), largestBlob: mirror.ClassifySize(largest.Size)}
+	return lane{isRecall: c.entry.isRecall(), largestBlob: queue.ClassifySize(largest.Size)}
 }
 
 // copyConfigFirst copies the config of a single image and compares again, so that no layer of the wrong platform

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 const (
@@ -19,7 +19,7 @@ const (
 // lane names the images that copy their blobs in the order of their arrival. They wait for no image of another lane.
 type lane struct {
 	isRecall    bool
-	largestBlob mirror.SizeClass
+	largestBlob queue.SizeClass
 }
 
 // imageQueue runs the entries of a pass. Only its manifests tell whether an image is small, so an image that waits for
