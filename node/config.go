@@ -52,7 +52,7 @@ type Config struct {
 	Replicas     int           // copies of each blob; set when the mesh is created, ignored later
 	SecretFile   string        // file with one or two secrets, see trust.ReadSecrets; defaults to <Data>/mesh.secret
 	CacheSize    string        // maximum size of cached blobs: bytes with a unit, or a percentage of the disk
-	RepairRate   string        // bytes per second for background replication
+	RepairRate   string        // bytes per second for background replication and downloads
 	ZoneRate     string        // bytes per second that this whole zone receives from each other zone; 0 is unlimited
 	Deltas       string        // delta transfers between zones: auto (on slow links), always or never
 	ScrubRate    string        // bytes per second at which stored blobs are verified

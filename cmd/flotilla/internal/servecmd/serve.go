@@ -163,7 +163,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *cli.LogOptions {
 	f.StringVar(&cfg.Capacity, "capacity", cfg.Capacity, "maximum size of the data directory, in bytes (50GiB) or as a share of the disk; 0 for the whole disk")
 	f.StringVar(&cfg.VolumeSize, "volume-size", cfg.VolumeSize, "size that was requested for the data volume; the default of --capacity, unless the data directory was created without either flag")
 	f.StringVar(&cfg.MinFree, "min-free", cfg.MinFree, "evict cached blobs to keep this much of the disk free, in bytes (10GiB) or as a share of the disk (20%)")
-	f.StringVar(&cfg.RepairRate, "repair-rate", cfg.RepairRate, "bandwidth limit for background replication, in bytes per second")
+	f.StringVar(&cfg.RepairRate, "repair-rate", cfg.RepairRate, "bandwidth limit for background replication and downloads, in bytes per second")
 	f.StringVar(&cfg.ScrubRate, "scrub-rate", cfg.ScrubRate, "how fast stored blobs are checked for damage, in bytes per second")
 	f.DurationVar(&cfg.OutAfter, "out-after", cfg.OutAfter, "re-replicate a node's blobs after it has been down this long; the leader's value is used")
 	f.StringVar(&cfg.TagReads, "tag-reads", cfg.TagReads, "how tags are read: linearizable; strict (503 instead of a possibly stale answer); local (never asks the leader, may be stale)")
