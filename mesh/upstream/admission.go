@@ -28,7 +28,9 @@ func (r *Registry) doInTurn(ctx context.Context, q request, class string) (_ *ht
 	}
 
 	resp, retryAt, err := r.doUnlessPaused(ctx, q, class)
-	if errors.Is(err, oci.ErrTooManyRequests) {
+
+	// A small registry, or a proxy that limits connections, shows its overload with a 503 or by dropping them.
+	if errors.Is(err, oci.ErrTooManyRequests) || (IsSilent(err) && ctx.Err() == nil) {
 		r.cfg.Queue.BackOff()
 	}
 	if err != nil {

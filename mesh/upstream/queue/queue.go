@@ -48,7 +48,7 @@ const (
 	// MaxTransfers is how many transfers of a lane run at once however small they are.
 	MaxTransfers = 128
 
-	// After a rate limit, a lane runs so many transfers at once. That doubles with each recoveryInterval without another.
+	// After BackOff, a lane runs so many transfers at once. That doubles with each recoveryInterval without another.
 	limitedClientTransfers     = 4
 	limitedBackgroundTransfers = 2
 	recoveryInterval           = 20 * time.Second
@@ -60,7 +60,7 @@ type Queue struct {
 
 	mu            sync.Mutex
 	lanes         [priorities][laneKinds]lane
-	rateLimitedAt time.Time
+	backedOffAt time.Time
 }
 
 // Admit waits until the transfer may start. The caller must call release when it has ended, and may do so more than once.
@@ -90,12 +90,12 @@ func (q *Queue) Admit(ctx context.Context, r Request) (release func(), err error
 	}
 }
 
-// BackOff notes that the upstream has refused a request as one too many.
+// BackOff notes that the upstream has refused a request as one too many, or may be overloaded.
 func (q *Queue) BackOff() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	q.rateLimitedAt = time.Now()
+	q.backedOffAt = time.Now()
 }
 
 // maxTransfers returns how many transfers a lane of the priority may run now. The caller holds q.mu.
@@ -105,7 +105,7 @@ func (q *Queue) maxTransfers(p Priority) int {
 		limit = limitedClientTransfers
 	}
 
-	for calm := time.Since(q.rateLimitedAt); calm >= recoveryInterval && limit < MaxTransfers; calm -= recoveryInterval {
+	for calm := time.Since(q.backedOffAt); calm >= recoveryInterval && limit < MaxTransfers; calm -= recoveryInterval {
 		limit *= 2
 	}
 	return limit
