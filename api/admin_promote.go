@@ -10,13 +10,18 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
+
+// maxPromotedBlobCopies limits the blobs of a mirrored source that one promotion stores at once.
+const maxPromotedBlobCopies = 16
 
 // promoteImage handles POST /flotilla/v1/tags/promote.
 func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
@@ -36,7 +41,12 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 func (s *server) publishPromotion(w http.ResponseWriter, r *http.Request, req admin.Promotion, ref oci.Reference) (admin.Promoted, error) {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", req.Repository), slog.String("reference", req.Tag), slog.String("from", req.From))
-	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
+	var authorizing lock.Mutex // blobs are stored concurrently, and a refusal writes to the response's header
+	state.authorize = func() error {
+		authorizing.Lock()
+		defer authorizing.Unlock()
+		return s.authorizePromotion(w, r, req)
+	}
 	var plan *promotionPlan
 	err := s.publish(r, []string{req.Repository}, func() (p publication, err error) {
 		if plan, err = s.planPromotion(r, req, ref); err != nil {
@@ -98,20 +108,32 @@ func (s *server) storeMirroredBlobs(r *http.Request, plan *promotionPlan) error 
 	if !plan.isMirrored {
 		return nil
 	}
+	copies, ctx := errgroup.WithContext(r.Context())
+	copies.SetLimit(1)
+	lease := &requestStateFrom(r).lease
+	if weight := int64(maxPromotedBlobCopies * (baseWeight + uploadWeight)); lease.TryGrowIfAmple(weight) {
+		defer lease.Shrink(weight)
+		copies.SetLimit(maxPromotedBlobCopies)
+	}
+
+	r = r.WithContext(ctx)
 	lookup := metadata.NewLinkLookup(s.Catalog, plan.from, plan.to)
 	for _, d := range plan.blobs {
-		err := lookup(oci.Descriptor{Digest: d})
-		if errors.Is(err, oci.ErrBlobUnknown) {
-			err = s.storeMirroredBlob(r, plan, d)
-		}
-		if errors.Is(err, oci.ErrBlobUnknown) {
-			return oci.ErrManifestBlobUnknown.Because("%s lacks the blob %s of this image", plan.from, d)
-		}
-		if err != nil {
+		copies.Go(func() error {
+			if ctx.Err() != nil {
+				return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+			}
+			err := lookup(oci.Descriptor{Digest: d})
+			if errors.Is(err, oci.ErrBlobUnknown) {
+				err = s.storeMirroredBlob(r, plan, d)
+			}
+			if errors.Is(err, oci.ErrBlobUnknown) {
+				return oci.ErrManifestBlobUnknown.Because("%s lacks the blob %s of this image", plan.from, d)
+			}
 			return err
-		}
+		})
 	}
-	return nil
+	return copies.Wait()
 }
 
 // storeMirroredBlob uploads a blob of the mirrored source to the target, from the cache or the upstream.

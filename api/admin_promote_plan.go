@@ -34,6 +34,8 @@ type promotionPlan struct {
 	hasManifest    map[digest.Digest]bool
 	hasBlob        map[digest.Digest]bool
 
+	answers map[sourceLookup]sourceAnswer // of lookups that were made ahead, until they are taken
+
 	result admin.Promoted
 }
 
@@ -47,7 +49,8 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 	p := &promotionPlan{
 		server: s, request: r, from: req.From, to: req.Repository, isMirrored: s.isMirrored(req.From),
 		tags: map[digest.Digest][]metadata.PromotedTag{}, hasManifest: map[digest.Digest]bool{}, hasBlob: map[digest.Digest]bool{},
-		result: admin.Promoted{Repository: req.Repository, Tag: req.Tag},
+		answers: map[sourceLookup]sourceAnswer{},
+		result:  admin.Promoted{Repository: req.Repository, Tag: req.Tag},
 	}
 	root, err := p.resolveInSource(ctx, ref)
 	if err == nil {
@@ -64,11 +67,16 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 	}
 	p.result.Digest, p.imageManifests, p.tags[root] = root, len(p.manifests), []metadata.PromotedTag{{Name: req.Tag}}
 	progress.Begin(ctx, "finding signatures and other attachments")
-	for i := 0; i < len(p.manifests); i++ {
-		if err := p.addAttachmentsOf(ctx, p.manifests[i].Digest); err != nil {
-			return nil, err
+	for done := 0; done < len(p.manifests); {
+		subjects := p.manifests[done:min(done+maxSourceLookups, len(p.manifests))]
+		p.findAttachmentsAhead(ctx, subjects)
+		for _, subject := range subjects {
+			if err := p.addAttachmentsOf(ctx, subject.Digest); err != nil {
+				return nil, err
+			}
+			done++
+			progress.Set(ctx, int64(done), int64(len(p.manifests)))
 		}
-		progress.Set(ctx, int64(i+1), int64(len(p.manifests)))
 	}
 	return p, nil
 }
@@ -82,19 +90,8 @@ func (p *promotionPlan) warn(text string) {
 // resolveInSource returns the digest of ref in the source repository. If the source is mirrored, it also
 // makes sure that the mesh stores the manifest.
 func (p *promotionPlan) resolveInSource(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
-	switch {
-	case p.isMirrored:
-		d, warning, err := p.server.Mirror.Manifest(ctx, p.from, ref)
-		p.warn(warning)
-		return d, err
-	case ref.Digest != "":
-		return ref.Digest, nil
-	}
-	tag, err := p.server.Catalog.TagHere(p.from, ref.Tag)
-	if err == nil && tag.Digest == "" {
-		err = oci.ErrManifestUnknown
-	}
-	return tag.Digest, err
+	answer := p.takeAnswer(ctx, sourceLookup{ref: ref})
+	return answer.digest, answer.err
 }
 
 // loadManifest returns the stored manifest d of repo.
@@ -127,6 +124,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 			if err := p.addManifest(ctx, v); err != nil {
 				return err
 			}
+			p.fetchManifestsAhead(ctx, v.Manifest.Children)
 		}
 	}
 	p.images = append(p.images, publishedImage{repo: p.from, digest: root, copiedTo: p.to})
@@ -169,19 +167,16 @@ func (p *promotionPlan) addManifest(ctx context.Context, v oci.Visit) error {
 
 // addAttachmentsOf adds the referrers of subject, and the manifests under its attachment tags.
 func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Digest) error {
-	referrers, err := p.listReferrers(ctx, subject)
-	if err != nil {
-		return err
+	answer := p.takeAnswer(ctx, newReferrersLookup(subject))
+	if answer.err != nil {
+		return answer.err
 	}
-	for _, referrer := range referrers {
+	for _, referrer := range answer.referrers {
 		if err := p.addImage(ctx, referrer.Digest); err != nil && !oci.IsManifestUnknown(err) {
 			return err
 		}
 	}
-	for _, tag := range oci.AttachmentTags(subject) {
-		if p.isMirrored && tag == oci.ReferrersTag(subject) { // the mirror has read it for listReferrers
-			continue
-		}
+	for _, tag := range p.listAttachmentTags(subject) {
 		if err := p.addAttachmentTag(ctx, subject, tag); err != nil && !oci.IsManifestUnknown(err) {
 			return err
 		}
@@ -189,26 +184,14 @@ func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Dig
 	return nil
 }
 
-func (p *promotionPlan) listReferrers(ctx context.Context, subject digest.Digest) ([]oci.Descriptor, error) {
-	if p.isMirrored {
-		all, warning, err := p.server.Mirror.Referrers(ctx, p.from, subject)
-		p.warn(warning)
-		return all, err
-	}
-	var all []oci.Descriptor
-	var size int64
-	for next := (metadata.Page{N: metadata.MaxPromotedManifests}); ; { // large annotations make a page shorter
-		page, err := p.server.Catalog.Referrers(ctx, p.from, subject, "", next)
-		for _, referrer := range page.Items {
-			all = append(all, referrer)
-			size += referrer.Size
-			next.Last = referrer.Digest.String()
-		}
-		exceedsLimits := len(all) >= metadata.MaxPromotedManifests || size > metadata.MaxPromotedBytes // addManifest refuses these
-		if err != nil || !page.More || exceedsLimits {
-			return all, err
+// listAttachmentTags returns the tags under which the source may have attachments of subject.
+func (p *promotionPlan) listAttachmentTags(subject digest.Digest) (tags []string) {
+	for _, tag := range oci.AttachmentTags(subject) {
+		if !p.isMirrored || tag != oci.ReferrersTag(subject) { // the mirror reads that one to list the referrers
+			tags = append(tags, tag)
 		}
 	}
+	return tags
 }
 
 // addAttachmentTag adds the manifest under a tag such as sha256-HEX.sig. That manifest holds all of an

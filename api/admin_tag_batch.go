@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -93,12 +94,13 @@ func (s *server) authorizePushes(w http.ResponseWriter, r *http.Request, repos [
 
 // describeTagBatch fills in the digests of batch, and returns the publication that sets its tags.
 func (s *server) describeTagBatch(r *http.Request, batch admin.TagBatch) (p publication, _ error) {
+	catchUp := sync.OnceValue(func() error { return s.Catalog.Sync(r.Context()) })
 	for i, t := range batch.Tags {
 		ref, err := oci.ParseReference(t.Image)
 		if err != nil {
 			return p, err
 		}
-		stored, err := s.Catalog.Manifest(r.Context(), t.Repository, ref)
+		stored, err := s.findBatchImage(r.Context(), t.Repository, ref, catchUp)
 		if oci.IsManifestUnknown(err) {
 			err = oci.ErrManifestUnknown.Because("%s has no image %s", t.Repository, ref)
 		}
@@ -117,4 +119,24 @@ func (s *server) describeTagBatch(r *http.Request, batch admin.TagBatch) (p publ
 		return s.Catalog.SetTags(ctx, p.tags)
 	}
 	return p, nil
+}
+
+// findBatchImage is Catalog.Manifest for the images of a batch, whose tags share one round trip to the leader in catchUp.
+func (s *server) findBatchImage(
+	ctx context.Context, repo string, ref oci.Reference, catchUp func() error,
+) (metadata.Manifest, error) {
+	if ref.Tag != "" {
+		if err := catchUp(); err != nil {
+			return metadata.Manifest{}, err
+		}
+		tag, err := s.Catalog.TagHere(repo, ref.Tag)
+		if err != nil {
+			return metadata.Manifest{}, err
+		}
+		if tag.Digest == "" {
+			return metadata.Manifest{}, oci.ErrManifestUnknown
+		}
+		ref = oci.Reference{Digest: tag.Digest}
+	}
+	return s.Catalog.Manifest(ctx, repo, ref)
 }

@@ -113,6 +113,11 @@ func (s *server) dropRefusedTags(r *http.Request, plan metadata.Undeletion, resu
 	if err != nil {
 		return p, err
 	}
+	// Each check may cost a round trip to the leader, and usually no tag is refused.
+	if len(p.tags) > 1 && s.checkRequirements(r.Context(), p) == nil {
+		return p, nil
+	}
+
 	attached := map[digest.Digest][]metadata.TagTarget{}
 	for _, t := range p.tags {
 		subject := oci.SubjectOfTag(t.Tag, t.Digest)

@@ -86,6 +86,7 @@
 //	admin_releases.go   releases, rollbacks, and what a resume switches
 //	admin_promote.go    copying an image to another repository
 //	admin_promote_plan.go  finds the platforms and attachments that go with it
+//	admin_promote_lookup.go  asks the source for many of them at once
 //	admin_space.go      bytes and untagged images of repositories
 //	admin_quotas.go     quotas, and their checks in a push
 //	admin_signing.go    who has signed an image, and which tags lack a signature
