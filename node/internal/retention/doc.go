@@ -8,6 +8,7 @@
 //	section.go   the rules in the configuration document
 //	survey.go    counts the due tags of all repositories
 //	pass.go      the leader's pass, and its deletions
+//	pass_batch.go  commits the deletions of many repositories together
 //	guard.go     the wait after a change, and the guard against large deletions
 //	status.go    what the rules would remove, its confirmation, and warnings
 //	space.go     why space is not freed: earlier releases, and the reason of each untagged image

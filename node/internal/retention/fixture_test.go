@@ -249,12 +249,18 @@ func (c hookedCatalog) ConfirmedTime(ctx context.Context) (now time.Time, err er
 }
 
 func (c hookedCatalog) DeleteAll(ctx context.Context, mark metadata.SettingsMark, all ...metadata.Deletion) (bool, error) {
-	if c.node.mesh.onDelete == nil {
-		return c.Catalog.DeleteAll(ctx, mark, all...)
-	}
-	return true, c.node.mesh.onDelete(c.node, mark, all[0], func(mark metadata.SettingsMark, d metadata.Deletion) error {
-		_, err := c.Catalog.DeleteAll(ctx, mark, d)
+	return true, c.commitAfterHooks(ctx, mark, all, 0)
+}
+
+// commitAfterHooks passes the deletions from next on through onDelete, and then commits all in one entry.
+func (c hookedCatalog) commitAfterHooks(ctx context.Context, mark metadata.SettingsMark, all []metadata.Deletion, next int) error {
+	if c.node.mesh.onDelete == nil || next == len(all) {
+		_, err := c.Catalog.DeleteAll(ctx, mark, all...)
 		return err
+	}
+	return c.node.mesh.onDelete(c.node, mark, all[next], func(mark metadata.SettingsMark, d metadata.Deletion) error {
+		all[next] = d
+		return c.commitAfterHooks(ctx, mark, all, next+1)
 	})
 }
 

@@ -90,24 +90,23 @@ func (s *Service) storeProgress(ctx context.Context, current *snapshot, next pro
 // removeDueTags reads each repository again, and removes its due tags. A conflict in one repository
 // does not hold back the others.
 func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark metadata.SettingsMark, repos []string, now time.Time) error {
-	var conflict error
+	batch := removalBatch{service: s, mark: mark}
 	for _, repo := range repos {
 		r, err := s.surveyRepository(current.policy, repo, now)
-		if err == nil {
-			err = s.removeFromRepository(ctx, mark, r, current.progress.Unreachable == "")
+		if err != nil {
+			return errors.Join(err, batch.flush(ctx))
 		}
-		if errors.Is(err, oci.ErrConflict) {
-			conflict = err
-			if latest, err := s.cfg.Catalog.MarkSettings(ctx); err != nil || latest != mark {
-				return conflict
-			}
-		} else if err != nil {
+		if err := batch.add(ctx, r.listRemovals(current.progress.Unreachable == "")); err != nil {
 			return err
 		}
 	}
-	if conflict != nil {
-		return conflict
+	if err := batch.flush(ctx); err != nil {
+		return err
 	}
+	if batch.conflict != nil {
+		return batch.conflict
+	}
+
 	if current.progress.Unreachable != "" {
 		return nil
 	}
@@ -118,11 +117,14 @@ func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark met
 	return s.storeProgress(ctx, current, next)
 }
 
-// removeFromRepository removes the due tags. Unless arePullsKnown, it leaves those that a pull could keep.
-func (s *Service) removeFromRepository(ctx context.Context, mark metadata.SettingsMark, r repoSurvey, arePullsKnown bool) error {
+// listRemovals returns the removals of the due tags. Unless arePullsKnown, it leaves those that a pull could keep.
+func (r repoSurvey) listRemovals(arePullsKnown bool) (removals []removal) {
 	imageTimes := map[digest.Digest]time.Time{}
+	for _, tag := range r.listDue() { // only these images, because a batch holds the times of many repositories
+		imageTimes[tag.Digest] = tag.Set
+	}
 	for _, tag := range r.tags {
-		if tag.Set.After(imageTimes[tag.Digest]) {
+		if newest, hasDueTag := imageTimes[tag.Digest]; hasDueTag && tag.Set.After(newest) {
 			imageTimes[tag.Digest] = tag.Set
 		}
 	}
@@ -138,12 +140,8 @@ func (s *Service) removeFromRepository(ctx context.Context, mark metadata.Settin
 			d.Kept = []metadata.TagDetails{r.survivor}
 		}
 		for d.Tags = range slices.Chunk(r.due[rule], deletion.BatchSize) {
-			if _, err := s.cfg.Catalog.DeleteAll(ctx, mark, d); err != nil {
-				return err
-			}
-			s.removed.Add(uint64(len(d.Tags)))
-			s.cfg.Log.Info("retention removed tags", "repository", r.repo, "rule", rule.number, "tags", len(d.Tags))
+			removals = append(removals, removal{d, rule})
 		}
 	}
-	return nil
+	return removals
 }
