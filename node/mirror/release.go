@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -24,6 +26,9 @@ import (
 
 // ErrReleaseNotDue means that a release must be repeated, because it kept links for a moving tag.
 var ErrReleaseNotDue = errors.New("a tag has not finished moving")
+
+// maxParallelReleases limits the blobs of one repository that a release asks about, or changes the links of, at once.
+const maxParallelReleases = 32
 
 // pinCheck reports whether any zone pins an image of repo that has these tags.
 type pinCheck = func(repo string, tags []string) (bool, error)
@@ -151,26 +156,32 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	if err != nil {
 		return err
 	}
-	for blob := range setIntersection(candidates, irreplaceable) { // so that the upstream is not asked again
-		if err := r.m.Catalog.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
-			return err
-		}
+	// With a permanent link, the upstream is not asked again.
+	kept := slices.Collect(maps.Keys(setIntersection(candidates, irreplaceable)))
+	if err := r.changeLinks(ctx, kept, r.m.Catalog.MakeLinkPermanent); err != nil {
+		return err
 	}
 	idle = setDifference(idle, irreplaceable)
+
 	var version uint64
 	var keptForMoves digestSet
-	for i, blob := range slices.Sorted(maps.Keys(idle)) {
-		if now := r.m.Catalog.SettingsVersion(); i == 0 || now != version {
+	isChecked := false
+	for batch := range slices.Chunk(slices.Sorted(maps.Keys(idle)), maxParallelReleases) {
+		if now := r.m.Catalog.SettingsVersion(); !isChecked || now != version {
 			if unrequired, keptForMoves, err = r.recheckCandidates(ctx, idle); err != nil {
 				return err
 			}
 			version = now
+			isChecked = true
 		}
-		isDeferred = isDeferred || keptForMoves[blob]
-		if !unrequired[blob] || keptForMoves[blob] {
-			continue
+		var released []digest.Digest
+		for _, blob := range batch {
+			isDeferred = isDeferred || keptForMoves[blob]
+			if unrequired[blob] && !keptForMoves[blob] {
+				released = append(released, blob)
+			}
 		}
-		if err := r.m.Catalog.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+		if err := r.changeLinks(ctx, released, r.m.Catalog.ReleaseLink); err != nil {
 			return err
 		}
 	}
@@ -178,6 +189,33 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 		return ErrReleaseNotDue
 	}
 	return nil
+}
+
+// changeLinks calls change for the links of blobs concurrently, so that they share commits. A link may be gone already.
+func (r release) changeLinks(
+	ctx context.Context, blobs []digest.Digest, change func(context.Context, string, digest.Digest) error,
+) error {
+	return forEachConcurrently(ctx, blobs, maxParallelReleases, func(blob digest.Digest) error {
+		if err := change(ctx, r.repo, blob); !errors.Is(err, oci.ErrBlobUnknown) {
+			return err
+		}
+		return nil
+	})
+}
+
+// forEachConcurrently calls do for at most limit items at once. After the first error, which it returns, it starts no more calls.
+func forEachConcurrently[T any](ctx context.Context, items []T, limit int, do func(T) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(limit)
+	for _, item := range items {
+		group.Go(func() error {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			return do(item)
+		})
+	}
+	return group.Wait()
 }
 
 // recheckCandidates returns the candidates that no pin or sync requires as of the latest commit. It also
@@ -213,14 +251,21 @@ func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) 
 // dependents.
 func (r release) blobsOfIrreplaceableImages(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
 	missing := digestSet{}
-	for blob := range blobs {
+	var mu sync.Mutex // guards missing
+	err := forEachConcurrently(ctx, slices.Collect(maps.Keys(blobs)), maxParallelReleases, func(blob digest.Digest) error {
 		_, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep})
-		if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
-			missing[blob] = true
-		} else if err != nil {
-			return nil, err
+		if !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrNameUnknown) {
+			return err
 		}
+		mu.Lock()
+		defer mu.Unlock()
+		missing[blob] = true
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
+
 	var images []digest.Digest
 	for d, node := range g.manifests {
 		if slices.ContainsFunc(node.blobs, func(b oci.Descriptor) bool { return missing[b.Digest] }) {

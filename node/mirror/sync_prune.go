@@ -1,9 +1,12 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -14,8 +17,19 @@ import (
 // maxListedKept limits SyncStatus.Kept.
 const maxListedKept = 20
 
-// pruneRemovedTags calls pruneTag for the sync's tags that the upstream no longer lists.
+// maxParallelPrunes limits the tags of one repository that are being confirmed and deleted.
+const maxParallelPrunes = 32
+
+// pruneRemovedTags counts the sync's tags that the upstream no longer lists, and deletes those that may go.
 func (r *syncCopier) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
+	prunes, ctx := errgroup.WithContext(ctx)
+	prunes.SetLimit(maxParallelPrunes)
+	err := r.forEachUnlistedTag(ctx, c, func(tag string) error { return r.startPrune(ctx, c, tag, prunes) })
+	return cmp.Or(prunes.Wait(), err)
+}
+
+// forEachUnlistedTag calls visit for the sync's tags that the upstream does not list.
+func (r *syncCopier) forEachUnlistedTag(ctx context.Context, c *repoCopier, visit func(tag string) error) error {
 	for last, more := "", true; more && ctx.Err() == nil; {
 		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: metadataPageSize})
 		if errors.Is(err, oci.ErrNameUnknown) {
@@ -29,7 +43,10 @@ func (r *syncCopier) pruneRemovedTags(ctx context.Context, c *repoCopier) error 
 			if c.upstreamHasTag(tag) || !r.plan.CopiesTag(tag) {
 				continue
 			}
-			if err := r.pruneTag(ctx, c, tag); err != nil {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			if err := visit(tag); err != nil {
 				return err
 			}
 		}
@@ -38,10 +55,12 @@ func (r *syncCopier) pruneRemovedTags(ctx context.Context, c *repoCopier) error 
 	return nil
 }
 
-// pruneTag counts a tag that the upstream does not list, and deletes it if the sync has Prune set and nothing keeps it.
+// startPrune counts a tag that the upstream does not list. If the sync has Prune set and nothing keeps the tag, it starts
+// its deletion in prunes.
+//
 // Lists can be incomplete, so a HEAD request must confirm the removal. An empty list is treated as an error of the
 // registry, and deletes nothing.
-func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) error {
+func (r *syncCopier) startPrune(ctx context.Context, c *repoCopier, tag string, prunes *errgroup.Group) error {
 	isAbsent := sync.OnceValue(func() bool { return errors.Is(r.headManifest(ctx, c.upstreamRepo, tag), oci.ErrManifestUnknown) })
 	if c.hasNoTagList && !isAbsent() {
 		return nil
@@ -50,10 +69,21 @@ func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) er
 	if !r.plan.Prune || len(c.upstreamTags) == 0 {
 		return nil
 	}
-	// The first check spares a kept tag the request. The second sees a pin that was added during it.
-	if isKept, err := r.keepIfProtected(c, tag); err != nil || isKept || !isAbsent() {
+	// This check spares a kept tag the request. That of pruneTag sees a pin that was added during it.
+	if isKept, err := r.keepIfProtected(c, tag); err != nil || isKept {
 		return err
 	}
+	prunes.Go(func() error {
+		if !isAbsent() {
+			return nil
+		}
+		return r.pruneTag(ctx, c, tag)
+	})
+	return nil
+}
+
+// pruneTag deletes a tag that the upstream has removed, unless the latest settings keep it.
+func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) error {
 	if err := r.catchUpAndStopIfChanged(ctx); err != nil {
 		return err
 	}

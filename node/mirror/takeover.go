@@ -5,13 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
@@ -19,6 +23,11 @@ import (
 
 // adoptionWait is how long the request for a take-over waits for the adoption of the repositories.
 const adoptionWait = 10 * time.Second
+
+// maxAdoptedRepositories limits the repositories that are adopted at once.
+const maxAdoptedRepositories = 16
+
+var errAdoptedElsewhere = errors.New("another node has finished the take-over")
 
 // TakenOverName returns the mesh's name for a repository of a registry that was taken over; see
 // upstreams.Set.TakenOverName.
@@ -132,21 +141,30 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 	if err != nil {
 		return 0, err
 	}
+	var mu sync.Mutex // guards incomplete and failure
 	var failure error
-	for repo := range images {
-		n, err := m.adoptRepository(ctx, u, repo, images[repo])
+	locks := new(blobLocks)
+	err = forEachConcurrently(ctx, slices.Collect(maps.Keys(images)), maxAdoptedRepositories, func(repo string) error {
+		n, err := m.adoptRepository(ctx, u, repo, images[repo], locks)
 		if err == nil && m.DateTags != nil {
 			err = m.DateTags(ctx, repo, began, syncs.CompareVersions)
 		}
 		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
-			return incomplete, nil // another node was faster
+			return errAdoptedElsewhere
 		}
+
+		mu.Lock()
+		defer mu.Unlock()
 		incomplete += n
 		if err != nil {
 			failure = fmt.Errorf("%s: %w", repo, err) // one lost holder must not keep the others from their copies
 		}
+		return nil
+	})
+	if errors.Is(err, errAdoptedElsewhere) {
+		return incomplete, nil
 	}
-	if failure != nil {
+	if failure = cmp.Or(failure, err); failure != nil {
 		return incomplete, failure
 	}
 	_, err = settings.Update(ctx, m.settings, "", func(p *settings.Plan) error {
@@ -164,13 +182,25 @@ type storedImage struct {
 	isTagged bool
 }
 
+// blobLocks keeps repositories that share a blob from sending it to its owners at the same time. The blobs whose digests
+// end in the same two digits share a lock.
+type blobLocks [256]lock.Mutex
+
+func (l *blobLocks) lock(d digest.Digest) (unlock func()) {
+	i, _ := strconv.ParseUint(string(d[len(d)-2:]), 16, 8) // the digests of a stored manifest are valid
+	l[i].Lock()
+	return l[i].Unlock
+}
+
 // adoptRepository permanently links each blob of the images, if the mesh has it and repo may use it.
-func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo string, images []storedImage) (incomplete int, err error) {
+func (m *Mirror) adoptRepository(
+	ctx context.Context, u *upstreamConfig, repo string, images []storedImage, locks *blobLocks,
+) (incomplete int, err error) {
 	isAbsent := map[digest.Digest]bool{}
 	var failure error // of a blob that may exist; the remaining ones are not tried
 	adopt := func(b oci.Descriptor) error {
 		if failure == nil && !isAbsent[b.Digest] {
-			failure = m.promoteCachedBlob(ctx, u, repo, b)
+			failure = m.promoteCachedBlob(ctx, u, repo, b, locks)
 			if errors.Is(failure, oci.ErrBlobUnknown) {
 				isAbsent[b.Digest] = true
 				failure = nil
@@ -197,7 +227,9 @@ func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo st
 // promoteCachedBlob replicates a cached blob and links it permanently to repo, as if it had been pushed. It
 // returns ErrBlobUnknown if no member has the blob, or if the blob belongs to a restricted repository and the
 // upstream never sent it.
-func (m *Mirror) promoteCachedBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
+func (m *Mirror) promoteCachedBlob(
+	ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor, locks *blobLocks,
+) error {
 	if m.isKept(ctx, repo, b) {
 		return nil
 	}
@@ -206,6 +238,8 @@ func (m *Mirror) promoteCachedBlob(ctx context.Context, u *upstreamConfig, repo 
 		if err := m.authorizeBlob(ctx, u, request, true); err != nil {
 			return err
 		}
+		unlock := locks.lock(b.Digest)
+		defer unlock()
 		return m.blobs.Adopt(ctx, b.Digest)
 	})
 }

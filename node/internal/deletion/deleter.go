@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -127,17 +128,33 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	if deletion.Everywhere, err = d.commitBatches(ctx, batches); err != nil {
 		return admin.Deletion{}, err
 	}
-	for i, target := range request.Targets {
+	if err := d.unlistRepositories(ctx, request.Targets, deletion.Results); err != nil {
+		return admin.Deletion{}, err
+	}
+	return deletion, nil
+}
+
+// unlistRepositories drops the links of the repositories that targets delete whole, because a repository exists while it has one.
+func (d *Deleter) unlistRepositories(ctx context.Context, targets []admin.DeletionTarget, results []admin.DeletionResult) error {
+	const maxParallelDrops = 32
+	drops, ctx := errgroup.WithContext(ctx)
+	drops.SetLimit(maxParallelDrops)
+	for i, target := range targets {
 		if !target.All {
 			continue
 		}
-		isDone, err := d.catalog.DropUnneededIn(ctx, target.Repository) // the repository exists while it has a link
-		if err != nil {
-			return admin.Deletion{}, oci.ErrUnavailable.Because("the tags and images are deleted, but %s is listed until its blobs expire, or the deletion is repeated", target.Repository).Wrap(err)
-		}
-		deletion.Results[i].StaysListed = !isDone
+		drops.Go(func() error {
+			isDone, err := d.catalog.DropUnneededIn(ctx, target.Repository)
+			if err != nil {
+				return oci.ErrUnavailable.Because(
+					"the tags and images are deleted, but %s is listed until its blobs expire, or the deletion is repeated",
+					target.Repository).Wrap(err)
+			}
+			results[i].StaysListed = !isDone
+			return nil
+		})
 	}
-	return deletion, nil
+	return drops.Wait()
 }
 
 // describeUse returns admin.Deletion.InUse, and adds the earlier releases to results.
