@@ -151,7 +151,7 @@ func TestPromotionAndReleaseOfAMirroredIndexShareRoundTrips(t *testing.T) {
 		m.pin(1, pin)
 		m.await("the links of the pin", m.linksAre(true, pin.Repo, images...))
 		time.Sleep(10 * time.Second) // the releases that the pin's own manifests have caused end
-		m.expectRoundTrips("the release of a pin", 30, func() error {
+		m.expectRoundTrips("the release of a pin", 25, func() error {
 			m.unpin(1, pin)
 			m.await("the release", m.linksAre(false, pin.Repo, images...))
 			return nil

@@ -157,22 +157,21 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 		return err
 	}
 	// With a permanent link, the upstream is not asked again.
-	kept := slices.Collect(maps.Keys(setIntersection(candidates, irreplaceable)))
-	if err := r.changeLinks(ctx, kept, r.m.Catalog.MakeLinkPermanent); err != nil {
-		return err
+	for _, batch := range splitIntoBatches(setIntersection(candidates, irreplaceable)) {
+		if err := r.changeLinks(ctx, batch, r.m.Catalog.MakeLinkPermanent); err != nil {
+			return err
+		}
 	}
 	idle = setDifference(idle, irreplaceable)
 
 	var version uint64
 	var keptForMoves digestSet
-	isChecked := false
-	for batch := range slices.Chunk(slices.Sorted(maps.Keys(idle)), maxParallelReleases) {
-		if now := r.m.Catalog.SettingsVersion(); !isChecked || now != version {
+	for i, batch := range splitIntoBatches(idle) {
+		if now := r.m.Catalog.SettingsVersion(); i == 0 || now != version {
 			if unrequired, keptForMoves, err = r.recheckCandidates(ctx, idle); err != nil {
 				return err
 			}
 			version = now
-			isChecked = true
 		}
 		var released []digest.Digest
 		for _, blob := range batch {
@@ -191,31 +190,30 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	return nil
 }
 
+// splitIntoBatches returns the batches in which a release handles blobs. The first has only one blob, so that each retry
+// costs a failing upstream or leader only one request.
+func splitIntoBatches(blobs digestSet) [][]digest.Digest {
+	if len(blobs) == 0 {
+		return nil
+	}
+	sorted := slices.Sorted(maps.Keys(blobs))
+	return slices.AppendSeq([][]digest.Digest{sorted[:1]}, slices.Chunk(sorted[1:], maxParallelReleases))
+}
+
 // changeLinks calls change for the links of blobs concurrently, so that they share commits. A link may be gone already.
 func (r release) changeLinks(
 	ctx context.Context, blobs []digest.Digest, change func(context.Context, string, digest.Digest) error,
 ) error {
-	return forEachConcurrently(ctx, blobs, maxParallelReleases, func(blob digest.Digest) error {
-		if err := change(ctx, r.repo, blob); !errors.Is(err, oci.ErrBlobUnknown) {
-			return err
-		}
-		return nil
-	})
-}
-
-// forEachConcurrently calls do for at most limit items at once. After the first error, which it returns, it starts no more calls.
-func forEachConcurrently[T any](ctx context.Context, items []T, limit int, do func(T) error) error {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(limit)
-	for _, item := range items {
-		group.Go(func() error {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
+	var changes errgroup.Group
+	for _, blob := range blobs {
+		changes.Go(func() error {
+			if err := change(ctx, r.repo, blob); !errors.Is(err, oci.ErrBlobUnknown) {
+				return err
 			}
-			return do(item)
+			return nil
 		})
 	}
-	return group.Wait()
+	return changes.Wait()
 }
 
 // recheckCandidates returns the candidates that no pin or sync requires as of the latest commit. It also
@@ -252,8 +250,9 @@ func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) 
 func (r release) blobsOfIrreplaceableImages(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
 	missing := digestSet{}
 	var mu sync.Mutex // guards missing
-	err := forEachConcurrently(ctx, slices.Collect(maps.Keys(blobs)), maxParallelReleases, func(blob digest.Digest) error {
-		_, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep})
+	lookUp := func(blob digest.Digest) error {
+		q := lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep}
+		_, err := r.m.askCoordinator(ctx, r.u, q)
 		if !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrNameUnknown) {
 			return err
 		}
@@ -261,9 +260,15 @@ func (r release) blobsOfIrreplaceableImages(ctx context.Context, g *repoGraph, b
 		defer mu.Unlock()
 		missing[blob] = true
 		return nil
-	})
-	if err != nil {
-		return nil, err
+	}
+	for _, batch := range splitIntoBatches(blobs) {
+		var lookups errgroup.Group
+		for _, blob := range batch {
+			lookups.Go(func() error { return lookUp(blob) })
+		}
+		if err := lookups.Wait(); err != nil {
+			return nil, err
+		}
 	}
 
 	var images []digest.Digest

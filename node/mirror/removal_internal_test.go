@@ -142,7 +142,10 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 	failChanges := func(status int, errs ...error) func(*loneMirror) {
 		return func(m *loneMirror) {
 			answer(status)(m)
+			var mu sync.Mutex // links change concurrently
 			m.Catalog = hookedLinks{m.Catalog, func() (err error) {
+				mu.Lock()
+				defer mu.Unlock()
 				if len(errs) > 0 {
 					err = errs[0]
 					errs = errs[1:]

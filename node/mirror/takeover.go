@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -26,8 +26,6 @@ const adoptionWait = 10 * time.Second
 
 // maxAdoptedRepositories limits the repositories that are adopted at once.
 const maxAdoptedRepositories = 16
-
-var errAdoptedElsewhere = errors.New("another node has finished the take-over")
 
 // TakenOverName returns the mesh's name for a repository of a registry that was taken over; see
 // upstreams.Set.TakenOverName.
@@ -141,30 +139,37 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 	if err != nil {
 		return 0, err
 	}
-	var mu sync.Mutex // guards incomplete and failure
-	var failure error
-	locks := new(blobLocks)
-	err = forEachConcurrently(ctx, slices.Collect(maps.Keys(images)), maxAdoptedRepositories, func(repo string) error {
-		n, err := m.adoptRepository(ctx, u, repo, images[repo], locks)
-		if err == nil && m.DateTags != nil {
-			err = m.DateTags(ctx, repo, began, syncs.CompareVersions)
-		}
-		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
-			return errAdoptedElsewhere
-		}
 
-		mu.Lock()
-		defer mu.Unlock()
-		incomplete += n
-		if err != nil {
-			failure = fmt.Errorf("%s: %w", repo, err) // one lost holder must not keep the others from their copies
-		}
-		return nil
-	})
-	if errors.Is(err, errAdoptedElsewhere) {
-		return incomplete, nil
+	var incompleteImages atomic.Int64
+	isAdopted := func() bool {
+		current := m.upstreams.Current().ByFolder(u.Folder)
+		return current != nil && current.Adopted
 	}
-	if failure = cmp.Or(failure, err); failure != nil {
+	locks := new(blobLocks)
+	var adoptions errgroup.Group
+	adoptions.SetLimit(maxAdoptedRepositories)
+	for repo := range images {
+		if isAdopted() {
+			break
+		}
+		adoptions.Go(func() error {
+			n, err := m.adoptRepository(ctx, u, repo, images[repo], locks)
+			if err == nil && m.DateTags != nil {
+				err = m.DateTags(ctx, repo, began, syncs.CompareVersions)
+			}
+			incompleteImages.Add(int64(n))
+			if err != nil {
+				return fmt.Errorf("%s: %w", repo, err) // one lost holder does not keep the others from their copies
+			}
+			return nil
+		})
+	}
+	failure := adoptions.Wait()
+	incomplete = int(incompleteImages.Load())
+	if isAdopted() {
+		return incomplete, nil // another node was faster
+	}
+	if failure != nil {
 		return incomplete, failure
 	}
 	_, err = settings.Update(ctx, m.settings, "", func(p *settings.Plan) error {

@@ -134,8 +134,11 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	return deletion, nil
 }
 
-// unlistRepositories drops the links of the repositories that targets delete whole, because a repository exists while it has one.
-func (d *Deleter) unlistRepositories(ctx context.Context, targets []admin.DeletionTarget, results []admin.DeletionResult) error {
+// unlistRepositories drops the links of the repositories that targets delete whole, because a repository
+// exists while it has one.
+func (d *Deleter) unlistRepositories(
+	ctx context.Context, targets []admin.DeletionTarget, results []admin.DeletionResult,
+) error {
 	const maxParallelDrops = 32
 	drops, ctx := errgroup.WithContext(ctx)
 	drops.SetLimit(maxParallelDrops)

@@ -253,7 +253,9 @@ func (c hookedCatalog) DeleteAll(ctx context.Context, mark metadata.SettingsMark
 }
 
 // commitAfterHooks passes the deletions from next on through onDelete, and then commits all in one entry.
-func (c hookedCatalog) commitAfterHooks(ctx context.Context, mark metadata.SettingsMark, all []metadata.Deletion, next int) error {
+func (c hookedCatalog) commitAfterHooks(
+	ctx context.Context, mark metadata.SettingsMark, all []metadata.Deletion, next int,
+) error {
 	if c.node.mesh.onDelete == nil || next == len(all) {
 		_, err := c.Catalog.DeleteAll(ctx, mark, all...)
 		return err
