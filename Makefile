@@ -270,7 +270,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 	@deploy/test/kube/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
-.PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
+.PHONY: benchmarks bench relay mesh-bench mirror-bench transfer-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
 benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three to four hours; as root on Debian; BENCHMARKS)
 	@deploy/test/bench/benchmarks.sh $(foreach pattern,$(BENCHMARKS),'$(pattern)')
@@ -287,6 +287,9 @@ mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh besi
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
 	@go test -run '^$$' -bench BenchmarkSmallImageBesideLargeDownloads -benchtime 10x ./node
 	@deploy/test/bench/mirrorbench.sh
+
+transfer-bench: ## time syncs, a site's fill, restores and cold pulls beside crane, regsync, skopeo and BASE (as root; TRANSFER_PARTS)
+	@deploy/test/bench/transfer-bench.sh $(TRANSFER_PARTS)
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults/faults.sh

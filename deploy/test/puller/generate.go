@@ -61,11 +61,20 @@ type randomImage struct {
 	base      payload   // the manifest of the bottom layers, if they were asked for
 }
 
-// generateRandomImage returns an image with layers of these sizes for each architecture. Several architectures get an index.
-func generateRandomImage(sizes []int64, baseLayers int, architectures []string) (*randomImage, error) {
+// generateRandomImage returns an image with layers of these sizes for each architecture, above the shared ones.
+// Several architectures get an index.
+func generateRandomImage(shared []layer, sizes []int64, baseLayers int, architectures []string) (*randomImage, error) {
 	img := &randomImage{}
 	for _, architecture := range architectures {
-		if err := img.addPlatform(sizes, baseLayers, v1.Platform{OS: "linux", Architecture: architecture}); err != nil {
+		layers := slices.Clone(shared)
+		for _, size := range sizes {
+			generated, err := generateLayer(size)
+			if err != nil {
+				return nil, err
+			}
+			layers = append(layers, generated)
+		}
+		if err := img.addPlatform(layers, baseLayers, v1.Platform{OS: "linux", Architecture: architecture}); err != nil {
 			return nil, err
 		}
 	}
@@ -84,20 +93,17 @@ func generateRandomImage(sizes []int64, baseLayers int, architectures []string) 
 	return img, nil
 }
 
-func (img *randomImage) addPlatform(sizes []int64, baseLayers int, platform v1.Platform) error {
+func (img *randomImage) addPlatform(layers []layer, baseLayers int, platform v1.Platform) error {
 	m := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest}
 	rootFS := v1.RootFS{Type: "layers"}
-	for _, size := range sizes {
-		layer, diffID, err := generateLayer(size)
-		if err != nil {
-			return err
-		}
-		img.blobs = append(img.blobs, layer)
-		m.Layers = append(m.Layers, layer.descriptor)
-		rootFS.DiffIDs = append(rootFS.DiffIDs, diffID)
+	for _, l := range layers {
+		img.blobs = append(img.blobs, l.payload)
+		m.Layers = append(m.Layers, l.descriptor)
+		rootFS.DiffIDs = append(rootFS.DiffIDs, l.diffID)
 		if len(m.Layers) != baseLayers {
 			continue
 		}
+		var err error
 		img.base, err = img.addConfig(m, v1.Image{Platform: platform, RootFS: rootFS})
 		if err != nil {
 			return err
@@ -123,22 +129,27 @@ func (img *randomImage) addConfig(m v1.Manifest, config v1.Image) (payload, erro
 	return encodePayload(m.MediaType, m)
 }
 
-// generateLayer returns a layer of about size bytes, but at least 2 KiB, and the digest of its uncompressed stream.
-func generateLayer(size int64) (payload, digest.Digest, error) {
+type layer struct {
+	payload
+	diffID digest.Digest // of the uncompressed stream
+}
+
+// generateLayer returns a layer of about size bytes, but at least 2 KiB.
+func generateLayer(size int64) (layer, error) {
 	const tarBlock = 512
 	const tarOverhead = 3 * tarBlock // one header and the end marker
 	header := &tar.Header{Name: rand.Text(), Mode: 0o644, Size: max(size-tarOverhead, tarBlock)}
 	var stored bytes.Buffer
 	compressor, err := gzip.NewWriterLevel(&stored, gzip.NoCompression)
 	if err != nil {
-		return payload{}, "", err
+		return layer{}, err
 	}
 	diffID := digest.Canonical.Digester()
 	archive := tar.NewWriter(io.MultiWriter(compressor, diffID.Hash()))
 	if err := archive.WriteHeader(header); err != nil {
-		return payload{}, "", err
+		return layer{}, err
 	}
 	_, err = io.CopyN(archive, rand.Reader, header.Size)
 	err = errors.Join(err, archive.Close(), compressor.Close())
-	return newPayload(v1.MediaTypeImageLayerGzip, stored.Bytes()), diffID.Digest(), err
+	return layer{newPayload(v1.MediaTypeImageLayerGzip, stored.Bytes()), diffID.Digest()}, err
 }

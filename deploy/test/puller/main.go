@@ -5,6 +5,8 @@
 //
 // With -ranges-of, it reads parts of the only layer instead: each line of the input has an offset and a length.
 // With -push, it pushes a new image instead, and prints how many nanoseconds that took.
+// With -store and -push, it writes an image for each line "REPOSITORY TAG" of the input, and prints the lines with digests.
+// With -list, it pulls the images of such lines, and checks their digests.
 package main
 
 import (
@@ -45,7 +47,31 @@ func main() {
 	isShuffled := flag.Bool("shuffle", false, "request the layers in a random order, as containerd 2 may")
 	pushBytes := flag.Int64("push", 0, "push a new image with this many bytes for each architecture")
 	shape := flag.String("shape", "real", `the layers to push: a number of equal ones, "real" for those of a typical application, or "update" for seven small ones on five large ones`)
+	storage := flag.String("store", "", "with -push: write the images on the input into this storage folder of CNCF distribution")
+	listPrefix := flag.String("list", "", "pull the images on the input from below this URL, such as http://HOST:PORT/v2/")
+	clients := flag.Int("clients", 8, "with -list: how many images are pulled at once")
+	interval := flag.Duration("interval", 0, "with -list: the least time between the starts of two pulls")
 	flag.Parse()
+
+	if *storage != "" {
+		sizes, err := splitIntoLayers(*pushBytes, *shape)
+		if err != nil {
+			log.Fatal(err)
+		}
+		if err := storeRandomImages(*storage, os.Stdin, sizes, strings.Split(*architecture, ",")); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+
+	if *listPrefix != "" {
+		plan := listPlan{clients: *clients, parallel: *parallel, interval: *interval}
+		if err := pullList(context.Background(), *listPrefix, os.Stdin, plan); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+
 	if flag.NArg() != 2 {
 		fmt.Fprintln(os.Stderr, "usage: puller [flags] http://HOST:PORT/v2/REPOSITORY TAG")
 		os.Exit(2)
@@ -104,12 +130,14 @@ type puller struct {
 
 func (p *puller) noteFirstByte() { p.once.Do(func() { p.first = time.Since(p.start) }) }
 
+type manifestOrIndex struct {
+	v1.Manifest
+	Manifests []v1.Descriptor `json:"manifests"`
+}
+
 // fetchManifest fetches an image's manifest, by way of its index if it has one.
 func (p *puller) fetchManifest(ctx context.Context, tag string) (v1.Manifest, error) {
-	var m struct {
-		v1.Manifest
-		Manifests []v1.Descriptor `json:"manifests"`
-	}
+	var m manifestOrIndex
 	body, err := p.get(ctx, "/manifests/"+tag)
 	if err != nil {
 		return v1.Manifest{}, err

@@ -16,7 +16,7 @@ const parallelUploads = 5
 
 // pushRandomImage generates an image, pushes it, and returns the time of the push alone.
 func (p *puller) pushRandomImage(ctx context.Context, tag string, sizes []int64, architectures []string) (time.Duration, error) {
-	img, err := generateRandomImage(sizes, p.baseLayers, architectures)
+	img, err := generateRandomImage(nil, sizes, p.baseLayers, architectures)
 	if err != nil {
 		return 0, err
 	}
