@@ -35,6 +35,12 @@ source "$root/deploy/test/lab/lab-datacenters.sh"
 source "$root/deploy/test/bench/transfer-jobs.sh"
 # shellcheck source=deploy/test/bench/transfer-parts.sh
 source "$root/deploy/test/bench/transfer-parts.sh"
+# shellcheck source=deploy/test/bench/transfer-sharing.sh
+source "$root/deploy/test/bench/transfer-sharing.sh"
+# shellcheck source=deploy/test/bench/transfer-limits.sh
+source "$root/deploy/test/bench/transfer-limits.sh"
+# shellcheck source=deploy/test/bench/transfer-kills.sh
+source "$root/deploy/test/bench/transfer-kills.sh"
 PATH=$PATH:/usr/sbin
 
 (($# > 0)) || set -- sync site restore cold trickle share limits kill

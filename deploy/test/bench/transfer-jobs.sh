@@ -94,11 +94,11 @@ start_centre() {
   head -c 18 /dev/urandom | base64 | must manage_at h0 user add ann --admin --password-stdin
 }
 
-# start_site [FLAG...]: enrols a site without pins. The flags go to "edge add".
+# start_site TAGS [FLAG...]: enrols a site, and waits for the tags that are pinned for it. The flags go to "edge add".
 start_site() {
-  manage_at h0 edge add h1 --allow '**' "$@" >"$work/token" 2>>"$work/commands.log"
+  manage_at h0 edge add h1 --allow '**' "${@:2}" >"$work/token" 2>>"$work/commands.log"
   start_receiver site
-  await_site 0 || die "the site does not enrol; $(tail -n 5 "$work/h1.log")"
+  await_site "$1" || die "the site does not enrol; $(tail -n 5 "$work/h1.log")"
 }
 
 # must COMMAND...: a step that is not measured, and without which nothing can be.
@@ -263,16 +263,17 @@ add_ratio() {
   missed=$((missed + 1))
 }
 
-# print_row JOB [PEER]: a row of the build in use, or of a peer. It is compared with the base's row of the same job. Only the
-# build under test can fail the run.
-declare -A base_took=() base_bytes=()
+declare -A base_took=() base_bytes=() # by job
+
+# print_row JOB [PEER [GOAL]]: a row of the build in use, or of a peer. Its time is compared with the base's for the same job,
+# and should be at most GOAL times that. Only the build under test can fail the run.
 print_row() {
   local who=${2:-$build}
   if [[ $who == base && -z $problem ]]; then
     base_took[$1]=$took
     base_bytes[$1]=$link_bytes
   elif [[ $who == flotilla ]]; then
-    add_ratio "$took" "${base_took[$1]:-}" "of the base's time"
+    add_ratio "$took" "${base_took[$1]:-}" "of the base's time" ${3:+'<=' "$3"}
     ((server_peak <= 256 && command_peak <= 256)) || problem+="${problem:+, and }exceeds 256 MiB"
   fi
 

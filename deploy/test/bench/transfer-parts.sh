@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # shares its variables with transfer-bench.sh and transfer-jobs.sh
-# The parts of transfer-bench.sh.
+# The parts of transfer-bench.sh that time a job beside its peers.
 
 target=127.0.0.1:5100                 # the distribution into which the peers copy
 declare -A best_took=() best_peer=() # by job: the shortest time of a peer, and its "NAME JOBS"
@@ -106,7 +106,7 @@ make_small_images() {
 measure_fill() {
   start_link "$1"
   start_centre small
-  start_site "${@:2}"
+  start_site 0 "${@:2}"
   measure 'h0 h1' fill_site small
   verify_site small
 }
