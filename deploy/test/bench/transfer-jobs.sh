@@ -21,7 +21,8 @@ forget_images() { rm -rf "$work/upstream" "$work"/*.list; }
 store_images() {
   local architectures
   architectures=$(seq -f 'arch%g' -s , "${4:-1}")
-  "$root/bin/puller" -store "$work/upstream" -push "$(($2 * $3))" -shape "$2" -arch "amd64${architectures#arch1}" >>"$work/$1.list"
+  "$root/bin/puller" -store "$work/upstream" -push "$(($2 * $3))" -shape "$2" \
+    -arch "amd64${architectures#arch1}" >>"$work/$1.list"
 }
 
 # name_images SET IMAGES REPOSITORIES
