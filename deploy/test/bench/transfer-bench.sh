@@ -16,7 +16,7 @@
 #   TRANSFER_PLATFORMS     default 1; more make each image an index
 #   TRANSFER_RTT           in ms; default 100 in site, 200 in restore, 400 in cold, else 50
 #   TRANSFER_MBIT          default 20 in trickle and share, else 1000
-#   TRANSFER_MIB           of a release in trickle and share, where the pulls have three times as much; default 8
+#   TRANSFER_MIB           of a release in trickle; share has twice that, beside three times that in pulls; default 8
 #   TRANSFER_TIMEOUT       seconds for one job; default 40 in trickle, else 600
 #
 # A missed goal is printed as BELOW GOAL. The script fails if a result is incomplete, or a process of flotilla exceeds 256 MiB.

@@ -115,7 +115,9 @@ time_share() {
 
 part_share() {
   local mbit=${TRANSFER_MBIT:-20} bytes=$((${TRANSFER_MIB:-8} << 20))
-  make_release_images "$bytes"
+
+  # A smaller release would end so early that it could not slow the pulls beyond their goal.
+  make_release_images "$((2 * bytes))"
   name_images other 12 1 | store_images other 2 "$((bytes / 8))"
 
   for_builds time_share "$mbit" 'a site' release recall
