@@ -6,8 +6,9 @@
 //	proxy.go        ProxyError: the refusal of a forward proxy
 //	race.go         staggered attempts to connect and to shake hands
 //	socket.go       access to the descriptor of a connection
-//	socket_*.go     the kernel's limit for unacknowledged bytes
+//	socket_*.go     the kernel's limits for unacknowledged and unread bytes
 //	transport.go    Transport: gives up the connection of a request that timed out
+//	window.go       Window: lets a slow reader slow its link at once
 //
 // Nodes and commands use it through package network, which has the settings for each purpose. Other programs can
 // give a Transport to api/client.

@@ -27,3 +27,17 @@ func isPausedByPeer(fd int) bool {
 	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	return err == nil && info.Notsent_bytes > 0 && (info.Unacked == 0 || info.Snd_wnd == 0) && info.Probes < 2
 }
+
+// limitUnreadBytes implements Window.Limit. It clamps the window and not the buffer, which would drop bytes that are under
+// way. After a failure, a slow reader only takes longer to slow its link.
+func limitUnreadBytes(conn net.Conn, limit int) {
+	const noClamp = 1 << 30 // the largest window of TCP
+
+	ControlSocket(conn, func(fd int) {
+		clamp := noClamp
+		if unread, err := unix.IoctlGetInt(fd, unix.SIOCINQ); limit > 0 && err == nil {
+			clamp = max(1, limit-unread) // the kernel raises that to about a packet
+		}
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, clamp)
+	})
+}

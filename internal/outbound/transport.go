@@ -86,15 +86,17 @@ func (handshakeTimeoutError) Error() string {
 }
 
 func (t *Transport) newWatchedConn(conn net.Conn) net.Conn {
+	socket := conn
 	if t.WrapConn != nil {
 		conn = t.WrapConn(conn)
 	}
-	return &watchedConn{Conn: conn, opened: time.Now(), released: make(chan struct{})}
+	return &watchedConn{Conn: conn, socket: socket, opened: time.Now(), released: make(chan struct{})}
 }
 
 // watchedConn is a TCP connection that knows how many requests use it, and how long it has been silent.
 type watchedConn struct {
 	net.Conn
+	socket   net.Conn // Conn without Transport.WrapConn
 	opened   time.Time
 	heardAt  atomic.Int64 // nanoseconds from opened to the last bytes that arrived
 	requests atomic.Int32
@@ -153,6 +155,11 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		e.finish(nil)
 		return resp, nil
 	}
+
+	if conn := e.conn.Load(); conn != nil && resp.ProtoMajor == 1 {
+		e.window, _ = req.Context().Value(windowKey{}).(*Window)
+		e.window.attach(conn.socket)
+	}
 	e.body = resp.Body
 	resp.Body = e
 	return resp, nil
@@ -164,6 +171,7 @@ type exchange struct {
 	request   *http.Request
 	conn      atomic.Pointer[watchedConn] // nil before the request has one, and after finish
 	body      io.ReadCloser
+	window    *Window // may be nil
 }
 
 // swapConn counts the request at next and no longer at the connection that it returns. Either may be nil.
@@ -182,6 +190,9 @@ func (e *exchange) swapConn(next *watchedConn) *watchedConn {
 // probably broken all. A connection that other requests share is left to its pings, or without those must be silent.
 func (e *exchange) finish(err error) {
 	conn := e.swapConn(nil)
+	if conn != nil {
+		e.window.attach(nil)
+	}
 	if conn == nil || err == nil || err == io.EOF || !hasTimedOut(e.request.Context()) {
 		return
 	}

@@ -15,8 +15,10 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
@@ -504,6 +506,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if !j.interest.IsAwaited() && j.Size-off > minUnsharedDownload && !offersLayers(offer) {
 		ctx = upstream.WithOwnConnection(ctx)
 	}
+	ctx, window := outbound.WithWindow(ctx)
 
 	stats := m.statsFor(u.Host)
 	cause := j.statsCause()
@@ -528,7 +531,9 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	}
 	adjustDeltaResponse(header, deltaHeader, offer)
 	stats.countReceived(cause, 0, off == 0)
-	return o.limitBody(ctx, j, &countingBody{body, stats, cause}, size-off, j.interest.IsAwaited), size, header, nil
+
+	download := queue.Download{Body: &countingBody{body, stats, cause}, Remaining: size - off, LimitBuffer: window.Limit}
+	return o.limitBody(ctx, j, download, j.interest.IsAwaited), size, header, nil
 }
 
 // checkBlobSize returns the size of j's blob. announced is the size that the upstream reported, or

@@ -10,10 +10,10 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
-// limitBody returns the body of j's download, of size bytes, as one that shares the link of o. While isAwaited is false, it
-// also keeps the limits for background downloads.
-func (o *upstreamClient) limitBody(ctx context.Context, j *fetchJob, body io.ReadCloser, size int64, isAwaited func() bool) io.ReadCloser {
-	priority := func() queue.Priority {
+// limitBody returns the body of j's download as one that shares the link of o. While isAwaited is false, it also keeps
+// the limits for background downloads. It sets d.Priority.
+func (o *upstreamClient) limitBody(ctx context.Context, j *fetchJob, d queue.Download, isAwaited func() bool) io.ReadCloser {
+	d.Priority = func() queue.Priority {
 		switch {
 		case isAwaited():
 			return queue.Client
@@ -23,7 +23,7 @@ func (o *upstreamClient) limitBody(ctx context.Context, j *fetchJob, body io.Rea
 		return queue.Background
 	}
 
-	return &backgroundBody{o.limits.queue.Share(ctx, body, size, priority), ctx, o.m, j, isAwaited}
+	return &backgroundBody{o.limits.queue.Share(ctx, d), ctx, o.m, j, isAwaited}
 }
 
 // backgroundBody holds a download to Config.Rate, and to a site's limits, while no client waits for it. It fails instead of

@@ -8,7 +8,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // FetchRange opens a part of a blob that this node is downloading, for a client that waits for it.
@@ -30,6 +32,7 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 	if err != nil {
 		return nil, err
 	}
+	ctx, window := outbound.WithWindow(ctx)
 	body, err := o.storage.Range(upstream.WithRateLimitRetries(ctx, rateLimitWindow), j.Name, d, r.Start, r.End)
 	if err != nil {
 		return nil, err
@@ -43,7 +46,9 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 		// The download keeps these bytes, so its stream will not begin at 0. Any other is counted with its stream.
 		stats.countReceived(cause, 0, r.Start == 0 && (j.Partial || isAwaited))
 	}
-	return o.limitBody(ctx, j, &countingBody{body, stats, cause}, r.End-r.Start, func() bool { return isAwaited }), nil
+
+	download := queue.Download{Body: &countingBody{body, stats, cause}, Remaining: r.End - r.Start, LimitBuffer: window.Limit}
+	return o.limitBody(ctx, j, download, func() bool { return isAwaited }), nil
 }
 
 // fetchAgain has d fetched once more in the background, for a download that has lost its source although the fetch

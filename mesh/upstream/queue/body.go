@@ -18,19 +18,26 @@ const (
 	maxYieldingRead = 64 << 10
 )
 
-// body is a download that takes part in the sharing of the link.
-type body struct {
-	io.ReadCloser
-	ctx       context.Context // ends a read that waits
-	share     *share
-	priority  func() Priority
-	remaining int64 // bytes; guarded by the share's lock
+// Download describes a response that is being read.
+type Download struct {
+	Body      io.ReadCloser
+	Remaining int64 // bytes
+	// Priority is asked before each read, because a client may join the download. It must not block.
+	Priority func() Priority
+	// LimitBuffer is told how many unread bytes the connection should hold at most, or 0 for no limit.
+	LimitBuffer func(bytes int)
 }
 
-// Share returns a download of size bytes as one that shares the link with the queue's others. priority is asked before
-// each read, because a client may join the download, and must not block.
-func (q *Queue) Share(ctx context.Context, download io.ReadCloser, size int64, priority func() Priority) io.ReadCloser {
-	b := &body{ReadCloser: download, ctx: ctx, share: &q.share, priority: priority, remaining: size}
+// body is a download that takes part in the sharing of the link.
+type body struct {
+	Download                 // the share's lock guards Remaining
+	ctx      context.Context // ends a read that waits
+	share    *share
+}
+
+// Share returns the body of d as one that shares the link with the queue's other downloads.
+func (q *Queue) Share(ctx context.Context, d Download) io.ReadCloser {
+	b := &body{Download: d, ctx: ctx, share: &q.share}
 	q.share.add(b)
 	return b
 }
@@ -42,14 +49,16 @@ func (b *body) Read(p []byte) (int, error) {
 		return 0, err
 	}
 
-	n, err := b.ReadCloser.Read(p[:allowed])
+	n, err := b.Body.Read(p[:allowed])
 	b.share.count(b, n)
 	return n, err
 }
 
 func (b *body) awaitAllowance(wanted int) (int, error) {
 	for waited := time.Duration(0); waited < maxReadDelay; waited += creditPollInterval {
-		if allowed := b.share.allowance(b.priority(), wanted); allowed > 0 || wanted == 0 {
+		allowed, maxBuffered := b.share.allowance(b.Priority(), wanted)
+		b.LimitBuffer(maxBuffered)
+		if allowed > 0 || wanted == 0 {
 			return allowed, nil
 		}
 		if !backoff.Sleep(b.ctx, creditPollInterval) {
@@ -62,5 +71,5 @@ func (b *body) awaitAllowance(wanted int) (int, error) {
 // Close implements io.Closer.
 func (b *body) Close() error {
 	b.share.remove(b)
-	return b.ReadCloser.Close()
+	return b.Body.Close()
 }

@@ -58,8 +58,8 @@ const (
 type Queue struct {
 	share share
 
-	mu            sync.Mutex
-	lanes         [priorities][laneKinds]lane
+	mu          sync.Mutex
+	lanes       [priorities][laneKinds]lane
 	backedOffAt time.Time
 }
 

@@ -21,6 +21,10 @@ const (
 	maxDebt   = time.Second
 	maxCredit = 100 * time.Millisecond
 
+	// A background download that yields buffers its share for bufferTime, which is longer than most round trips.
+	bufferTime    = time.Second
+	minBufferSize = 16 << 10
+
 	minReceiveWindow = 64 << 10 // bytes that Linux buffers for a new connection
 )
 
@@ -67,9 +71,9 @@ func (s *share) count(b *body, n int) {
 	defer s.mu.Unlock()
 
 	s.advance(time.Now())
-	b.remaining = max(0, b.remaining-int64(n))
+	b.Remaining = max(0, b.Remaining-int64(n))
 
-	reader := sideOf(b.priority())
+	reader := sideOf(b.Priority())
 	if reader == clients {
 		s.clientBytes += int64(n)
 	} else {
@@ -91,13 +95,20 @@ func (s *share) addCredit(bytes float64) {
 func (s *share) bytesOfLink(d time.Duration) float64 { return s.fullLink.totalRate() * d.Seconds() }
 
 // allowance returns how many of the wanted bytes a download of the priority may read now, which may be 0.
-func (s *share) allowance(p Priority, wanted int) int {
+// maxBuffered is the argument of Download.LimitBuffer.
+func (s *share) allowance(p Priority, wanted int) (allowed, maxBuffered int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	s.advance(time.Now())
 	if sideOf(p) != s.yielding {
-		return wanted
+		return wanted, 0
+	}
+
+	// Otherwise background downloads would go on at full speed until their buffers are full.
+	if s.yielding == background {
+		perStream := backgroundShare * s.bytesOfLink(bufferTime) / max(1, s.last.background.streams)
+		maxBuffered = max(minBufferSize, int(perStream))
 	}
 
 	// A recall may overdraw the credit, so it gets the whole share, and does not pay the debt of a release first.
@@ -106,9 +117,9 @@ func (s *share) allowance(p Priority, wanted int) int {
 		credit += s.bytesOfLink(maxDebt)
 	}
 	if credit <= 0 {
-		return 0
+		return 0, maxBuffered
 	}
-	return min(wanted, max(minYieldingRead, int(credit)), maxYieldingRead)
+	return min(wanted, max(minYieldingRead, int(credit)), maxYieldingRead), maxBuffered
 }
 
 // advance takes a sample if one is due, and lets a side start or stop yielding.
@@ -138,11 +149,11 @@ func (s *share) takeSample(now time.Time) (current sample) {
 
 	for b := range s.bodies {
 		t := &current.background
-		if sideOf(b.priority()) == clients {
+		if sideOf(b.Priority()) == clients {
 			t = &current.clients
 		}
 		t.streams++
-		t.backlog += float64(b.remaining)
+		t.backlog += float64(b.Remaining)
 	}
 
 	s.sampledAt = now

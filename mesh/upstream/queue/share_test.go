@@ -12,7 +12,6 @@ import (
 
 const (
 	linkRate   = 2_500_000 // bytes per second
-	bufferSize = 64 << 10
 	linkTick   = 10 * time.Millisecond
 	packetSize = 1250
 	endless    = 1 << 40
@@ -34,6 +33,8 @@ type connection struct {
 	unsent   int64
 	maxRate  float64 // of its sender; 0 for no limit
 	sendable float64
+
+	maxBuffered atomic.Int64
 }
 
 func startLink(t *testing.T) *link {
@@ -58,7 +59,7 @@ func (l *link) carry(packets int) {
 		before = packets
 		for c := range l.connections {
 			isLimited := c.maxRate > 0 && c.sendable < packetSize
-			if packets == 0 || c.unsent <= 0 || isLimited || len(c.buffer) == cap(c.buffer) {
+			if packets == 0 || c.unsent <= 0 || isLimited || c.isFull() {
 				continue
 			}
 			c.buffer <- struct{}{}
@@ -68,6 +69,13 @@ func (l *link) carry(packets int) {
 			packets--
 		}
 	}
+}
+
+func (c *connection) limitBuffer(bytes int) { c.maxBuffered.Store(int64(bytes)) }
+
+func (c *connection) isFull() bool {
+	limit := c.maxBuffered.Load()
+	return len(c.buffer) == cap(c.buffer) || (limit > 0 && int64(len(c.buffer))*packetSize >= limit)
 }
 
 func (c *connection) Read(p []byte) (int, error) {
@@ -89,12 +97,16 @@ func (c *connection) Close() error {
 // download reads size bytes from a sender of at most maxRate, adds them to total, and returns how long that took.
 func (l *link) download(priority func() Priority, size int64, maxRate float64, total *atomic.Int64) time.Duration {
 	began := time.Now()
+	bufferSize := 64 << 10
+	if priority() != Client {
+		bufferSize = 2 << 20 // as Linux grows it after a loss
+	}
 	c := &connection{link: l, buffer: make(chan struct{}, bufferSize/packetSize), unsent: size, total: total, maxRate: maxRate}
 	l.mu.Lock()
 	l.connections[c] = true
 	l.mu.Unlock()
 
-	body := l.queue.Share(l.ctx, c, size, priority)
+	body := l.queue.Share(l.ctx, Download{Body: c, Remaining: size, Priority: priority, LimitBuffer: c.limitBuffer})
 	defer body.Close()
 	for buffer := make([]byte, 32<<10); size > 0; {
 		n, err := body.Read(buffer)
