@@ -11,6 +11,7 @@
 //	digest.go      digests
 //	manifest.go    parsing and validating manifests and indexes
 //	walk.go        traversal of an image: its manifests, platforms and blobs
+//	walk_ahead.go  the same for a registry, with many manifests under way
 //	check.go       which parts of an image are present
 //	platform.go    platform names and matching
 //	error.go       errors with the specification's codes

@@ -72,11 +72,21 @@ func (v Visit) IsImage() bool { return len(v.Blobs) > 0 }
 // walk continues after an error unless the caller breaks or ctx has ended. Beyond
 // MaxWalkManifests, Walk reports ErrUnsupported once and omits the rest.
 func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter WalkFilter) iter.Seq2[Visit, error] {
+	return walk(ctx, root, load, filter, nil)
+}
+
+// walk implements Walk. beforeVisit, unless nil, gets the manifests that are still to visit, the next one last.
+func walk(
+	ctx context.Context, root digest.Digest, load ManifestLoader, filter WalkFilter, beforeVisit func(stack []Visit),
+) iter.Seq2[Visit, error] {
 	return func(yield func(Visit, error) bool) {
 		stack := []Visit{{Descriptor: Descriptor{Digest: root}}}
 		seen := map[digest.Digest]bool{root: true}
 		truncated := false
 		for len(stack) > 0 {
+			if beforeVisit != nil {
+				beforeVisit(stack)
+			}
 			v := stack[len(stack)-1]
 			stack = stack[:len(stack)-1]
 			if ctx.Err() != nil {
