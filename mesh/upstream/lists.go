@@ -265,12 +265,36 @@ func parseNextLink(s string) (target string, ok bool) {
 // Referrers lists the manifests whose subject is d, such as signatures. If the registry has no
 // referrers API, it reads the referrers tag. Cosign's own tags are not included; see oci.AttachmentTags.
 func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
+	all, support, err := r.ReferrersFromAPI(ctx, repository, d)
+	if support == ReferrersAnswered {
+		return all, err
+	}
+	return r.ReferrersFromTag(ctx, repository, d)
+}
+
+// ReferrersSupport says whether the referrers tag must stand in for the referrers API.
+type ReferrersSupport int
+
+const (
+	// ReferrersAnswered means that the list or the error is the result.
+	ReferrersAnswered ReferrersSupport = iota
+	// ReferrersDeclined means that the tag has the list. The API may still answer for other subjects.
+	ReferrersDeclined
+	// ReferrersUnrouted means that the tag has the list, and that the registry does not know the API's route: its 404 is
+	// not in the format of a registry's errors.
+	ReferrersUnrouted
+)
+
+// ReferrersFromAPI is the first step of Referrers. It returns a list or an error only with ReferrersAnswered.
+func (r *Registry) ReferrersFromAPI(
+	ctx context.Context, repository string, d digest.Digest,
+) ([]oci.Descriptor, ReferrersSupport, error) {
 	if _, err := oci.ParseDigest(d.String()); err != nil {
-		return nil, err
+		return nil, ReferrersAnswered, err
 	}
 	q, err := r.newRequest(repository, "referrers", d.String(), oci.ErrManifestUnknown)
 	if err != nil {
-		return nil, err
+		return nil, ReferrersAnswered, err
 	}
 	q.accept = oci.TypeIndex
 	var all []oci.Descriptor
@@ -290,22 +314,25 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 		return pageResult{hasNew: len(all) > before, hasSeen: len(all)-before < len(page)}, err
 	})
 	if len(all) > 0 { // the API exists, so the tag cannot replace its later pages
-		return all, err
+		return all, ReferrersAnswered, err
+	}
+	if a, ok := errors.AsType[*statusError](err); ok && a.status == http.StatusNotFound && a.message == "" && !a.isTokenServer {
+		return nil, ReferrersUnrouted, nil
 	}
 	switch statusCode(err) {
 	case http.StatusNotFound, http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusNotAcceptable, http.StatusNotImplemented:
-		return r.referrersFromTag(ctx, repository, d)
+		return nil, ReferrersDeclined, nil
 	}
 	// Older versions of Harbor answer 401 for the unknown route, and GitHub redirects it to a web page.
 	if (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err)) || errors.Is(err, errWebPage) {
-		return r.referrersFromTag(ctx, repository, d)
+		return nil, ReferrersDeclined, nil
 	}
-	return all, err
+	return all, ReferrersAnswered, err
 }
 
-// referrersFromTag reads the index that clients store under a tag if a registry has no referrers API
+// ReferrersFromTag reads the index that clients store under a tag if a registry has no referrers API
 // (distribution-spec, "Referrers Tag Schema"). It sends HEAD first, because a GET counts as a pull.
-func (r *Registry) referrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
+func (r *Registry) ReferrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
 	head, err := r.Head(ctx, repository, oci.ReferrersTag(d))
 	isSubject := head.Digest == d // GitLab reads the tag as that digest
 	if errors.Is(err, oci.ErrManifestUnknown) || (err == nil && (head.MediaType != oci.TypeIndex || isSubject)) {

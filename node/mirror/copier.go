@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -35,11 +36,14 @@ type copier struct {
 	isAtUpstream func(context.Context, oci.Descriptor) bool
 
 	loadManifest oci.ManifestLoader
-	// storeManifest, unless nil, is called with each selected manifest before any blob is copied.
+	// storeManifest, unless nil, is called with each selected manifest before any blob is copied. It is set if the
+	// manifests come from a registry, and both functions are then called for many manifests at once.
 	storeManifest func(context.Context, oci.Visit) error
 	// copyBlob copies one blob that the repository does not link; see Mirror.linkBlob.
 	copyBlob func(context.Context, oci.Descriptor) error
 	parallel int // concurrent calls of copyBlob
+	// admitBlobs, unless nil, waits until the missing blobs of an image may be copied.
+	admitBlobs func(context.Context, []oci.Descriptor) (release func(), err error)
 }
 
 // newLocalCopier returns a copier that sees only the manifests that the mesh has. It can
@@ -72,7 +76,11 @@ func (d ImageDiff) IsComplete() bool { return len(d.Unlinked) == 0 && !d.LacksIm
 // diffImage reports which manifests under root are absent, and which blobs the repository lacks. After an
 // error the result covers the manifests visited so far.
 func (c *copier) diffImage(ctx context.Context, root digest.Digest) (ImageDiff, error) {
-	parts, err := oci.Check(c.walkAndStore(ctx, root), func(b oci.Descriptor) error { return absentUnless(c.hasBlob(ctx, b)) })
+	stores, walkCtx := errgroup.WithContext(ctx)
+	stores.SetLimit(maxManifestStores)
+	lookUp := func(b oci.Descriptor) error { return absentUnless(c.hasBlob(ctx, b)) }
+	parts, err := oci.Check(c.walkAndStore(walkCtx, root, stores), lookUp)
+	err = cmp.Or(stores.Wait(), err)
 	if err == nil && len(parts.Parts) == 0 {
 		err = errOtherPlatforms
 	}
@@ -87,13 +95,24 @@ func (c *copier) diffImage(ctx context.Context, root digest.Digest) (ImageDiff, 
 	return ImageDiff{Unlinked: unlinked, LacksImages: lacksImages, parts: parts}, err
 }
 
-// walkAndStore is oci.Walk with a call of storeManifest for each manifest. It ends at the first error, so
-// that a failing upstream is not asked for every platform.
-func (c *copier) walkAndStore(ctx context.Context, root digest.Digest) iter.Seq2[oci.Visit, error] {
+// maxManifestStores limits the manifests of one image that are being committed.
+const maxManifestStores = 32
+
+// walkAndStore is oci.Walk with a call of storeManifest for each manifest. The images of an index are stored in the group
+// stores, after their index. It ends at the first error, so that a failing upstream is not asked for every platform.
+func (c *copier) walkAndStore(ctx context.Context, root digest.Digest, stores *errgroup.Group) iter.Seq2[oci.Visit, error] {
+	walk := oci.Walk
+	if c.storeManifest != nil {
+		walk = oci.WalkAhead
+	}
 	return func(yield func(oci.Visit, error) bool) {
-		for v, err := range oci.Walk(ctx, root, c.loadManifest, c.filter) {
-			if v.State == oci.VisitLoaded && c.storeManifest != nil {
+		for v, err := range walk(ctx, root, c.loadManifest, c.filter) {
+			switch {
+			case v.State != oci.VisitLoaded || c.storeManifest == nil:
+			case v.Digest == root || len(v.Manifest.Children) > 0 || len(v.Body) > maxCheapManifestBytes:
 				err = c.storeManifest(ctx, v)
+			default:
+				stores.Go(func() error { return c.storeManifest(ctx, v) })
 			}
 			if !yield(v, err) || err != nil {
 				return
@@ -117,6 +136,19 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 	if err != nil {
 		return nil, err
 	}
+	return diff.parts.Present(oci.PartManifest), c.copyUnlinked(ctx, diff)
+}
+
+// copyUnlinked is the second half of copyImage.
+func (c *copier) copyUnlinked(ctx context.Context, diff ImageDiff) error {
+	if c.admitBlobs != nil {
+		release, err := c.admitBlobs(ctx, diff.Unlinked)
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+
 	var copies errgroup.Group
 	copies.SetLimit(c.parallel)
 	for _, b := range diff.Unlinked {
@@ -130,7 +162,7 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 			return c.copyBlob(ctx, b)
 		})
 	}
-	return diff.parts.Present(oci.PartManifest), copies.Wait()
+	return copies.Wait()
 }
 
 // hasBlob reports whether b need not be copied.

@@ -4,16 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"math"
 	"slices"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -55,6 +60,13 @@ type tagCopier struct {
 	upstreamTags []string // sorted; set by listTags
 	// hasNoTagList means that listTags failed, so each of cosign's tags is tried.
 	hasNoTagList bool
+	// trustsTagList means that a sync selects its tags from the list, so that a tag which the list lacks is not asked for.
+	trustsTagList bool
+	referrersAPI  referrersAPI
+	// admitLongList, unless nil, waits until listTags may hold more than maxShortList tags.
+	admitLongList func() error
+	// queue admits the copies. The repositories of a run share one.
+	queue *tagQueue
 	// onBytesCopied, unless nil, is told of the bytes of blobs as they arrive. Those of a failed copy are taken back.
 	onBytesCopied func(change int64)
 
@@ -63,36 +75,87 @@ type tagCopier struct {
 	inFlight        singleflight.Group // copies of images, by digest
 	copied          sync.Map           // set of the digests that were copied with their attachments
 	copiedReferrers sync.Map           // set of the referrers that were copied with provisional links
+	blobsInFlight   singleflight.Group // copies of blobs, by digest
+	// unstored has the manifests between their download and their commit, when another tag may need them too.
+	unstored *lru.Cache[digest.Digest, oci.Visit]
 }
 
+// These limits bound tagCopier.unstored, where the manifests of failed copies stay.
+const (
+	maxUnstoredManifests    = 256
+	maxUnstoredManifestSize = 16 << 10
+)
+
 func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier {
-	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo}
+	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo, queue: s.client.moves.slots.newQueue()}
+	c.referrersAPI.answered = make(chan struct{})
+	c.unstored, _ = lru.New[digest.Digest, oci.Visit](maxUnstoredManifests) // fails only for a size below 1
 	c.copier = copier{
 		mirror: s.m, isPermanent: rule.isRun, repo: s.u.LocalName(upstreamRepo), filter: oci.WalkFilter{Platforms: rule.platforms},
-		loadManifest: c.readOrFetchManifest, storeManifest: c.storeIfAbsent, copyBlob: c.copyBlobViaFetcher,
-		parallel: cap(s.limits.blobs),
+		loadManifest: c.readOrFetchManifest, storeManifest: c.storeIfAbsent, copyBlob: c.copyBlobOnce,
+		parallel: maxBlobsPerImage,
 	}
 	return c
 }
 
 // listTags sets upstreamTags and hasNoTagList, and returns the tags in the registry's order.
 func (c *tagCopier) listTags(ctx context.Context, retries retryPolicy) (tags []string, err error) {
-	err = c.callUpstreamWith(ctx, retries, func() error {
-		tags = nil
-		for tag, err := range c.client.registry.Tags(ctx, c.upstreamRepo) {
-			if err != nil {
-				return err
-			}
-			tags = append(tags, tag)
-		}
-		return nil
-	})
+	list := &tagList{registry: c.client.registry, repo: c.upstreamRepo}
+	defer list.close()
+	err = c.callUpstreamWith(ctx, retries, func() error { return list.readUpTo(ctx, maxShortList) })
+	// The wait is outside the call, whose place in the upstream's queue the other lists and their tags need.
+	if err == nil && !list.isComplete && c.admitLongList != nil {
+		err = c.admitLongList()
+	}
+	if err == nil && !list.isComplete {
+		err = c.callUpstreamWith(ctx, retries, func() error { return list.readUpTo(ctx, math.MaxInt) })
+	}
+
+	tags = list.tags
 	c.hasNoTagList = err != nil
 	if c.hasNoTagList {
 		tags = nil
 	}
 	c.upstreamTags = slices.Sorted(slices.Values(tags))
 	return tags, err
+}
+
+// tagList reads the tags of a repository in several steps.
+type tagList struct {
+	registry   *upstream.Registry
+	repo       string
+	tags       []string
+	isComplete bool
+
+	next func() (string, error, bool) // nil before the first request, and after a failure
+	stop func()
+}
+
+// readUpTo continues until the list has n tags or is complete. After a failure it starts again.
+func (l *tagList) readUpTo(ctx context.Context, n int) error {
+	if l.next == nil {
+		l.tags = nil
+		l.next, l.stop = iter.Pull2(l.registry.Tags(ctx, l.repo))
+	}
+	for len(l.tags) < n && !l.isComplete {
+		switch tag, err, ok := l.next(); {
+		case err != nil:
+			l.close()
+			return err
+		case ok:
+			l.tags = append(l.tags, tag)
+		default:
+			l.isComplete = true
+		}
+	}
+	return nil
+}
+
+func (l *tagList) close() {
+	if l.next != nil {
+		l.stop()
+		l.next = nil
+	}
 }
 
 // upstreamHasTag reports whether listTags saw the tag.
@@ -104,9 +167,18 @@ func (c *tagCopier) upstreamHasTag(tag string) bool {
 // copyTag copies the image that the tag names at the upstream, with its attachments, and then
 // moves the tag. Until the new image is complete, the mesh keeps the old one under the tag.
 func (c *tagCopier) copyTag(ctx context.Context, tag string) (moved bool, err error) {
+	return repeatIfOvertaken(func() (bool, error) {
+		t := c.newTagCopy()
+		defer t.slot.release()
+		return t.tryCopyTag(ctx, tag)
+	})
+}
+
+// repeatIfOvertaken calls tryCopy again, a few times, if it returns errOvertaken.
+func repeatIfOvertaken(tryCopy func() (moved bool, err error)) (moved bool, err error) {
 	const attempts = 3
 	for range attempts {
-		movedNow, err := c.tryCopyTag(ctx, tag)
+		movedNow, err := tryCopy()
 		moved = moved || movedNow
 		if !errors.Is(err, errOvertaken) {
 			return moved, err
@@ -115,66 +187,127 @@ func (c *tagCopier) copyTag(ctx context.Context, tag string) (moved bool, err er
 	return moved, oci.ErrUnavailable.Because("the tag moves faster than its images are copied")
 }
 
+// tagCopy is one attempt to copy a tag, and the tags that are attached to its image.
+type tagCopy struct {
+	*tagCopier
+	images copier // the repository's copier, within the limits of copier_slots.go
+	slot   costlySlot
+	isMove atomic.Bool // the mesh has the tag at another image
+
+	largeAttachmentMu lock.Mutex // held while an attachment with a large manifest is copied
+}
+
+func (c *tagCopier) newTagCopy() *tagCopy {
+	t := &tagCopy{tagCopier: c, images: c.copier, slot: costlySlot{slots: c.queue.costly, charged: digestSet{}}}
+	t.images.loadManifest = t.loadAndCharge
+	t.images.admitBlobs = c.queue.admitBlobs
+	return t
+}
+
+// loadAndCharge loads a manifest, and charges the children of an index before they are loaded.
+func (t *tagCopy) loadAndCharge(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+	// Otherwise the indexes of many tags could use up the limit before one of them had all its images.
+	if t.hasPullLimit() && !t.m.hasManifest(t.repo, d) {
+		if err := t.slot.take(ctx); err != nil {
+			return oci.Manifest{}, nil, err
+		}
+	}
+
+	parsed, body, err := t.loadManifest(ctx, d)
+	if err == nil {
+		err = t.slot.charge(ctx, parsed.Children...)
+	}
+	return parsed, body, err
+}
+
 // tryCopyTag is one attempt of copyTag. It returns errOvertaken if the tag moved again during the copy.
-func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err error) {
-	key := reference{c.repo, tag}
+func (t *tagCopy) tryCopyTag(ctx context.Context, tag string) (moved bool, err error) {
+	key := reference{t.repo, tag}
 	var from digest.Digest
-	err = c.callMetadata(ctx, func() (err error) {
-		from, err = c.m.storedTagDigest(ctx, key)
+	err = t.callMetadata(ctx, func() (err error) {
+		from, err = t.m.storedTagDigest(ctx, key)
 		return err
 	})
 	if err != nil {
 		return false, err
 	}
-	to := from
-	resolvedAt := time.Time{}
-	if from == "" || !c.m.Immutable(c.repo, tag) {
-		to, resolvedAt, err = c.resolveAtUpstream(ctx, tag)
-		c.client.trackBlock(ctx, c.repo, to, err)
-		if err != nil {
-			return false, err
-		}
-		to = c.m.chooseImage(key, to)
+
+	root, resolvedAt, err := t.chooseRoot(ctx, key, from)
+	if err != nil {
+		return false, err
 	}
-	if !c.isPermanent { // the upstream may name a newer image by now than the pending move does
+	to := root.Digest
+	if !t.isPermanent { // the upstream may name a newer image by now than the pending move does
 		attempt := &pendingMove{key, to}
-		c.client.moves.attempts.Store(attempt, nil)
-		defer c.client.moves.attempts.Delete(attempt)
+		t.client.moves.attempts.Store(attempt, nil)
+		defer t.client.moves.attempts.Delete(attempt)
 	}
+	if from != "" && from != to {
+		t.isMove.Store(true)
+	}
+
 	// A tag that is named after its own image is also found as that image's attachment, while its copy runs.
-	if oci.SubjectOfTag(tag, to) != "" || (isAttachmentTag(tag) && !c.rule.selectsTag(tag)) {
-		_, err = c.copyImage(ctx, to)
-	} else if err = c.copyWithAttachments(ctx, to); err == nil {
-		err = c.checkPlatformsKept(ctx, from, to)
+	if oci.SubjectOfTag(tag, to) != "" || (isAttachmentTag(tag) && !t.rule.selectsTag(tag)) {
+		_, err = t.copyAttachment(ctx, root)
+	} else if err = t.copyWithAttachments(ctx, root); err == nil {
+		err = t.checkPlatformsKept(ctx, from, to)
 	}
 	if err != nil {
 		return false, err
 	}
+
 	if to != from {
-		parsed, body, err := c.readOrFetchManifest(ctx, to)
-		if err != nil {
-			return false, err
-		}
-		keep, err := c.listLinksToMakePermanent(ctx, to)
-		if err != nil {
-			return false, err
-		}
-		put := metadata.Put{Manifest: parsed, Body: body, Keep: keep}
-		if c.rule.isFirstRun && from == "" {
-			put.TagsSet = c.m.Catalog.LogTime()
-		}
-		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, put) }); err != nil {
+		if err := t.commitTag(ctx, key, from, to); err != nil {
 			return false, err
 		}
 		// Until the tag moved, the release of another image could unlink a layer that both share.
-		if _, err := c.copyImage(ctx, to); err != nil {
+		if _, err := t.images.copyImage(ctx, to); err != nil {
 			return true, err
 		}
 	}
-	if !resolvedAt.IsZero() && c.client.cacheTagAnswer(key, confirmation{to, resolvedAt, c.u.CheckAfter}) != to {
+	if !resolvedAt.IsZero() && t.client.cacheTagAnswer(key, confirmation{to, resolvedAt, t.u.CheckAfter}) != to {
 		return to != from, errOvertaken
 	}
 	return to != from, nil
+}
+
+// chooseRoot returns the image that a tag must name, which names from now. resolvedAt is when the upstream was asked.
+// It is zero for an immutable tag.
+func (c *tagCopier) chooseRoot(
+	ctx context.Context, tag reference, from digest.Digest,
+) (root oci.Descriptor, resolvedAt time.Time, err error) {
+	chosen := from
+	if from == "" || !c.m.Immutable(tag.repo, tag.name) {
+		root, resolvedAt, err = c.resolveAtUpstream(ctx, tag.name)
+		c.client.trackBlock(ctx, c.repo, root.Digest, err)
+		if err != nil {
+			return root, resolvedAt, err
+		}
+		chosen = c.m.chooseImage(tag, root.Digest)
+	}
+	if chosen != root.Digest {
+		stored, _ := c.m.Catalog.ManifestHere(c.repo, chosen) // the copy reports a manifest that it cannot get
+		root = oci.Descriptor{Digest: chosen, Size: stored.Size}
+	}
+	return root, resolvedAt, nil
+}
+
+// commitTag moves a tag from one image to another, which is complete.
+func (c *tagCopier) commitTag(ctx context.Context, tag reference, from, to digest.Digest) error {
+	parsed, body, err := c.readOrFetchManifest(ctx, to)
+	if err != nil {
+		return err
+	}
+	keep, err := c.listLinksToMakePermanent(ctx, to)
+	if err != nil {
+		return err
+	}
+
+	put := metadata.Put{Manifest: parsed, Body: body, Keep: keep}
+	if c.rule.isFirstRun && from == "" {
+		put.TagsSet = c.m.Catalog.LogTime()
+	}
+	return c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, tag, from, put) })
 }
 
 // maxKeptLinks keeps the move of a tag within a log entry. The next run of the sync makes further
@@ -206,125 +339,65 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 	return keep[:min(len(keep), maxKeptLinks)], nil
 }
 
-// resolveAtUpstream returns the digest that the tag names at the upstream, and when the request was sent.
-func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (d digest.Digest, sent time.Time, err error) {
-	err = c.callUpstream(ctx, func() error {
+// resolveAtUpstream returns the manifest that the tag names at the upstream, and when the request was sent.
+func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (head oci.Descriptor, sent time.Time, err error) {
+	err = c.callUpstream(ctx, func() (err error) {
 		sent = time.Now()
-		head, err := c.client.registry.Head(ctx, c.upstreamRepo, tag)
-		d = head.Digest
+		head, err = c.client.registry.Head(ctx, c.upstreamRepo, tag)
 		return err
 	})
 	if errors.Is(err, oci.ErrManifestUnknown) {
 		err = oci.ErrManifestUnknown.Because("%s lists the tag, but does not have it", c.u.Host)
 	}
-	return d, sent, err
+	return head, sent, err
 }
 
-// errBlockedAttachment marks a block that concerns an attachment, and not the image itself.
-var errBlockedAttachment = errors.New("an attachment is refused")
-
-// copyWithAttachments copies the image d and its attachments. Tags that name the
-// same image share one copy.
-func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) error {
-	_, err, _ := c.inFlight.Do(d.String(), func() (any, error) {
-		if _, done := c.copied.Load(d); done {
+// copyWithAttachments copies the image root and its attachments. Tags that name the same image share one copy.
+func (t *tagCopy) copyWithAttachments(ctx context.Context, root oci.Descriptor) error {
+	// A copy that waits here has no costly slot, which the one that it waits for may need.
+	_, err, _ := t.inFlight.Do(root.Digest.String(), func() (any, error) {
+		if _, done := t.copied.Load(root.Digest); done {
 			return nil, nil
 		}
-		manifests, err := c.copyImage(ctx, d)
-		if err == nil && c.rule.isSync {
-			err = c.copyOptionalLayers(ctx, manifests)
+		if err := t.slot.charge(ctx, root); err != nil {
+			return nil, err
+		}
+
+		diff, err := t.images.diffImage(ctx, root.Digest)
+		if err == nil {
+			err = t.images.copyUnlinked(ctx, diff)
+		}
+		if err == nil && t.rule.isSync {
+			err = t.copyOptionalLayers(ctx, diff.parts.Missing(oci.PartForeignLayer))
 		}
 		if err == nil {
-			err = c.copyAttachments(ctx, manifests)
-			if oci.IsBlocked(err) {
-				err = fmt.Errorf("%w: %w", errBlockedAttachment, err)
-			}
+			err = t.copyAttachments(ctx, diff.parts.Present(oci.PartManifest))
 		}
 		if err == nil {
-			c.copied.Store(d, nil)
+			t.copied.Store(root.Digest, nil)
 		}
 		return nil, err
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	return t.slot.charge(ctx, root) // a tag that has shared the copy of another reads the manifest next
 }
 
-// copyOptionalLayers copies those non-distributable layers of the manifests that the upstream stores.
+// copyOptionalLayers copies those of the non-distributable layers that the upstream stores.
 // Clients get the others from the URLs in the manifest.
-func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.Digest) error {
-	for _, d := range manifests {
-		parsed, _, err := c.m.readManifest(ctx, c.repo, d)
-		if err != nil {
-			return err
+func (c *tagCopier) copyOptionalLayers(ctx context.Context, layers []oci.Descriptor) error {
+	for _, b := range layers {
+		if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.hasBlob(ctx, b) {
+			continue
 		}
-		for _, b := range parsed.Optional {
-			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.hasBlob(ctx, b) {
-				continue
-			}
-			if err := c.copyBlob(ctx, b); errors.Is(err, oci.ErrBlobUnknown) {
-				c.absentLayers.Store(b.Digest, nil)
-			} else if err != nil {
-				return err
-			}
+		if err := c.copyBlob(ctx, b); errors.Is(err, oci.ErrBlobUnknown) {
+			c.absentLayers.Store(b.Digest, nil)
+		} else if err != nil {
+			return err
 		}
 	}
 	return nil
-}
-
-// copyAttachments recursively copies the referrers and attachment tags of subjects. Subjects that the mesh
-// already had are checked too, because they may have been signed since they were copied.
-func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Digest) error {
-	return WalkAttachments(subjects, func(subject digest.Digest) ([]digest.Digest, error) {
-		referrers, err := c.copyReferrers(ctx, subject)
-		if err != nil {
-			return nil, err
-		}
-		sboms, err := c.copyAttachmentTags(ctx, subject)
-		return append(referrers, sboms...), err
-	})
-}
-
-// copyAttachmentTags copies those attachment tags of subject that the upstream lists. It returns the
-// SBOMs among them, which cosign signs like images.
-func (c *tagCopier) copyAttachmentTags(ctx context.Context, subject digest.Digest) (sboms []digest.Digest, err error) {
-	for _, tag := range CandidateAttachmentTags(subject, c.upstreamTags, !c.hasNoTagList) {
-		if c.rule.selectsTag(tag) {
-			continue
-		}
-		if _, err := c.copyTag(ctx, tag); err != nil && !IsSkippableAttachment(err) {
-			return nil, fmt.Errorf("%s: %w", tag, err)
-		}
-		if strings.HasSuffix(tag, ".sbom") {
-			if d, err := c.m.storedTagDigest(ctx, reference{c.repo, tag}); err != nil {
-				return nil, err
-			} else if d != "" {
-				sboms = append(sboms, d)
-			}
-		}
-	}
-	return sboms, nil
-}
-
-// copyReferrers copies the artifacts that refer to subject, and returns their manifests.
-func (c *tagCopier) copyReferrers(ctx context.Context, subject digest.Digest) (copied []digest.Digest, err error) {
-	var referrers []oci.Descriptor
-	err = c.callUpstream(ctx, func() (err error) {
-		referrers, err = c.client.registry.Referrers(ctx, c.upstreamRepo, subject)
-		return err
-	})
-	if err != nil && !IsSkippableAttachment(err) {
-		return nil, fmt.Errorf("what refers to %s: %w", subject, err)
-	}
-	for _, referrer := range referrers {
-		manifests, err := c.copyImage(ctx, referrer.Digest)
-		if err != nil && !IsSkippableAttachment(err) {
-			return nil, fmt.Errorf("%s, which refers to %s: %w", referrer.Digest, subject, err)
-		}
-		if err == nil && !c.isPermanent {
-			c.copiedReferrers.Store(referrer.Digest, nil)
-		}
-		copied = append(copied, manifests...)
-	}
-	return copied, nil
 }
 
 // readOrFetchManifest returns a manifest from the mesh, or else downloads it, which counts
@@ -333,17 +406,18 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 	if err := c.m.checkUnblocked(c.repo, d); err != nil {
 		return parsed, nil, err
 	}
-	if c.m.hasManifest(c.repo, d) {
-		if parsed, body, err = c.m.readManifest(ctx, c.repo, d); err == nil {
-			return parsed, body, nil
-		}
+	if parsed, body, isKnown := c.findManifest(ctx, d); isKnown {
+		return parsed, body, nil
 	}
-	if hasPullLimit := !c.client.registry.Budget().Told.IsZero(); hasPullLimit {
+	if c.hasPullLimit() {
 		release, err := acquireSlot(ctx, c.limits.pulls)
 		if err != nil {
 			return parsed, nil, err
 		}
 		defer release()
+		if parsed, body, isKnown := c.findManifest(ctx, d); isKnown { // downloaded for another tag meanwhile
+			return parsed, body, nil
+		}
 		if err := c.waitForPullBudget(ctx, c.upstreamRepo, d.String()); err != nil {
 			return parsed, nil, err
 		}
@@ -355,19 +429,45 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 	if err != nil {
 		return parsed, nil, err
 	}
+	if len(body) <= maxUnstoredManifestSize {
+		c.unstored.Add(d, oci.Visit{Manifest: parsed, Body: body})
+	}
 	c.m.statsFor(c.u.Host).countReceived(c.rule.cause(), int64(len(body)), true)
 	c.client.learnVisibility(ctx, c.repo, c.upstreamRepo, d, staleTimeout)
 	return parsed, body, nil
 }
 
+func (c *tagCopier) hasPullLimit() bool { return !c.client.registry.Budget().Told.IsZero() }
+
+// findManifest returns a manifest that need not be downloaded.
+func (c *tagCopier) findManifest(ctx context.Context, d digest.Digest) (_ oci.Manifest, body []byte, isKnown bool) {
+	if v, isKnown := c.unstored.Get(d); isKnown {
+		return v.Manifest, v.Body, true
+	}
+	if !c.m.hasManifest(c.repo, d) {
+		return oci.Manifest{}, nil, false
+	}
+	parsed, body, err := c.m.readManifest(ctx, c.repo, d)
+	return parsed, body, err == nil
+}
+
 // storeIfAbsent stores a manifest without a tag, unless the repository has it.
 func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
+	defer c.unstored.Remove(v.Digest)
 	if c.m.hasManifest(c.repo, v.Digest) {
 		return nil
 	}
 	return c.callMetadata(ctx, func() error {
 		return c.m.storeManifest(ctx, metadata.Put{Repo: c.repo, Manifest: v.Manifest, Body: v.Body})
 	})
+}
+
+// copyBlobOnce is copyBlobViaFetcher, shared by the images that need b at the same time.
+func (c *tagCopier) copyBlobOnce(ctx context.Context, b oci.Descriptor) error {
+	// A manifest that states a wrong size must not fail the others.
+	key := fmt.Sprint(b.Digest, "/", b.Size)
+	_, err, _ := c.blobsInFlight.Do(key, func() (any, error) { return nil, c.copyBlobViaFetcher(ctx, b) })
+	return err
 }
 
 // copyBlobViaFetcher asks the fetcher node for b to download and replicate the blob, and then links the blob

@@ -38,7 +38,9 @@
 //	stats.go              statistics and the status of upstreams
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_progress.go    counts the bytes of a blob for a sync, while they arrive
-//	copier_tag.go         copies a tag from the upstream, with its signatures
+//	copier_tag.go         copies a tag from the upstream
+//	copier_attachments.go its signatures, and the requests that find them
+//	copier_slots.go       how many tags are copied at once
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped
 //	copier_list_slots.go  their order: recalls and small blobs pass large ones
@@ -93,7 +95,7 @@
 //
 // An upstream's coordinator runs its syncs. A run compares each tag at the upstream with the
 // mesh's, and copies what is missing, so an interrupted run is simply repeated. Its outcome is
-// stored as a setting, which the next coordinator reads. Syncs make few requests at a time, and
+// stored as a setting, which the next coordinator reads. Syncs copy many tags at a time, and
 // yield to blobs that clients are waiting for. A tag moves only when its new image and its
 // signatures are complete.
 //

@@ -126,6 +126,9 @@ func (m *Mirror) KeepAtOwners(ctx context.Context, repo string, d digest.Digest)
 	return m.linkPinnedBlobs(ctx, repo, d, func(digest.Digest) bool { return true }, replicate)
 }
 
+// maxPinnedBlobsAtOnce limits the blobs of one pinned image that a node copies.
+const maxPinnedBlobsAtOnce = 16
+
 // linkPinnedBlobs replicates and provisionally links those blobs of the image d that isOwnShare accepts.
 func (m *Mirror) linkPinnedBlobs(
 	ctx context.Context, repo string, d digest.Digest,
@@ -139,6 +142,7 @@ func (m *Mirror) linkPinnedBlobs(
 		return err
 	}
 	c := m.newPinCopier(repo)
+	c.parallel = maxPinnedBlobsAtOnce
 	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
 		if !isOwnShare(b.Digest) {
 			return nil

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -23,10 +24,22 @@ type syncCopier struct {
 	*copySession
 	run  *syncs.Run
 	plan *syncs.Plan
+
+	queue     *tagQueue
+	longLists chan struct{} // a semaphore for the repositories with more than maxShortList tags
 }
+
+// These limits bound the tag lists that a run holds.
+const (
+	maxRepositoryCopies = maxTagCopies // each may have a single tag
+	maxShortList        = 2000
+	maxLongLists        = 2
+)
 
 func newSyncCopier(run *syncs.Run, client *upstreamClient) *syncCopier {
 	r := &syncCopier{copySession: newCopySession(client, run.Upstream), run: run, plan: run.Plan}
+	r.queue = client.moves.slots.newQueue()
+	r.longLists = make(chan struct{}, maxLongLists)
 	r.abort = r.abortIfSilent
 	r.checkCurrent = run.StopIfChanged
 	return r
@@ -56,26 +69,46 @@ func (r *syncCopier) Copy(ctx context.Context) error {
 		return err
 	}
 	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Repositories = len(names) })
-	var workers sync.WaitGroup
-	unlisted := 0 // repositories in a row whose tags the upstream failed to list
-	for _, name := range names {
+
+	var copies errgroup.Group
+	copies.SetLimit(maxRepositoryCopies)
+	unlisted := make([]atomic.Bool, len(names))
+	for i, name := range names {
 		if ctx.Err() != nil {
 			break
 		}
-		c := r.newRepoCopier(name)
-		err := r.startRepositoryCopy(ctx, c, &workers)
-		if err != nil && ctx.Err() == nil {
-			r.run.RecordFailure(c.repo, "", err)
-		}
-		unlisted++
-		if !isUnavailable(err) {
-			unlisted = 0
-		} else if unlisted >= maxUnansweredRequests {
-			r.run.Abort(err)
-		}
+		copies.Go(func() error {
+			c := r.newRepoCopier(name)
+			err := r.copyRepository(ctx, c)
+			if err != nil && ctx.Err() == nil {
+				r.run.RecordFailure(c.repo, "", err)
+			}
+			unlisted[i].Store(isUnavailable(err))
+			if countInARow(unlisted, i) >= maxUnansweredRequests {
+				r.run.Abort(err)
+			}
+			return nil
+		})
 	}
-	workers.Wait()
+	_ = copies.Wait() // the failures are in the status
 	return context.Cause(ctx)
+}
+
+// countInARow returns how many adjacent repositories, among them the one at i, the upstream has failed to list. It goes by
+// their places in the catalog, not by time: failures that lie far apart also end together, after their retries.
+func countInARow(unlisted []atomic.Bool, i int) int {
+	if !unlisted[i].Load() {
+		return 0
+	}
+	first := i
+	for first > 0 && unlisted[first-1].Load() {
+		first--
+	}
+	end := i + 1
+	for end < len(unlisted) && unlisted[end].Load() {
+		end++
+	}
+	return end - first
 }
 
 // repoCopier copies one repository in a run.
@@ -94,6 +127,7 @@ func (r *syncCopier) newRepoCopier(name string) *repoCopier {
 	c.tagCopier = newTagCopier(r.copySession, name, copyRule{
 		platforms: r.plan.ParsedPlatforms(), isSync: true, isRun: true, isFirstRun: !r.plan.HasRun(), selectsTag: isSelected,
 	})
+	c.queue = r.queue
 	c.trustsLinks = r.plan.IsProven()
 	c.onBytesCopied = func(change int64) { r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Bytes += change }) }
 	load := c.loadManifest
@@ -190,26 +224,33 @@ func (r *syncCopier) listLocalRepositories(ctx context.Context, isSelected func(
 	return names, nil
 }
 
-// startRepositoryCopy starts copying the selected tags of a repository in the background, and prunes removed
-// tags afterwards. workers tracks that work. Tags are copied in the registry's order, which tends to put the
-// newest ones together.
-func (r *syncCopier) startRepositoryCopy(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
+// copyRepository copies the selected tags of a repository, and then prunes removed tags. It returns an error only if it
+// cannot find the tags. They are started in the registry's order, which tends to put the newest ones together.
+func (r *syncCopier) copyRepository(ctx context.Context, c *repoCopier) error {
+	var releaseList func()
+	c.admitLongList = func() (err error) {
+		releaseList, err = acquireSlot(ctx, r.longLists)
+		return err
+	}
 	tags, err := r.findTags(ctx, c)
+	if releaseList != nil {
+		defer releaseList()
+	}
 	if err != nil {
 		return err
 	}
+
 	var copies sync.WaitGroup
 	r.startTagCopies(ctx, c, tags, &copies)
-	workers.Go(func() {
+	copies.Wait()
+	for len(c.blocked) > 0 && r.startTagCopies(ctx, c, tags, &copies) > 0 {
 		copies.Wait()
-		for len(c.blocked) > 0 && r.startTagCopies(ctx, c, tags, &copies) > 0 {
-			copies.Wait()
-		}
-		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
-			r.run.RecordFailure(c.repo, "", err)
-		}
-		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.RepositoriesDone++ })
-	})
+	}
+
+	if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
+		r.run.RecordFailure(c.repo, "", err)
+	}
+	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.RepositoriesDone++ })
 	return nil
 }
 
@@ -221,7 +262,7 @@ func (r *syncCopier) startTagCopies(ctx context.Context, c *repoCopier, all []st
 	}
 	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Tags += len(tags) })
 	for _, tag := range tags {
-		release, err := acquireSlot(ctx, r.limits.images)
+		release, err := r.queue.tags.acquire(ctx)
 		if err != nil {
 			break
 		}
@@ -245,6 +286,7 @@ func (r *syncCopier) findTags(ctx context.Context, c *repoCopier) ([]string, err
 		retries = retryPolicy{attempts: 1}
 	}
 	tags, listErr := c.listTags(listCtx, retries)
+	c.trustsTagList = needsList && listErr == nil
 	isUnknown := errors.Is(listErr, oci.ErrNameUnknown)
 	switch {
 	case !r.plan.IsSingleRepo() && (listErr == nil || isUnknown): // some registries list repositories whose last tag was deleted

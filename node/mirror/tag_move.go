@@ -23,10 +23,11 @@ var errOvertaken = errors.New("the tag moved while its image was copied")
 
 // tagMoveState serializes the pulls and syncs that move the same tag at one coordinator.
 type tagMoveState struct {
-	tagLocks  [64]lock.Mutex // striped by hash; held from reading a tag until it is written
-	confirmMu sync.Mutex     // held from reading a cached upstream answer until it is replaced
-	copying   sync.Map       // set of the pendingMoves that have a background copy
-	attempts  sync.Map       // set of the *pendingMoves for which provisional links are being made now
+	tagLocks  [8 * maxTagCopies]lock.Mutex // striped by hash; held from reading a tag until it is written
+	confirmMu sync.Mutex                   // held from reading a cached upstream answer until it is replaced
+	copying   sync.Map                     // set of the pendingMoves that have a background copy
+	attempts  sync.Map                     // set of the *pendingMoves for which provisional links are being made now
+	slots     tagSlots
 }
 
 // pendingMove is a lagging tag and the image that it will move to.
@@ -209,8 +210,7 @@ func (o *upstreamClient) isObsolete(pending pendingMove) bool {
 // copyPendingMove copies the image of a lagging tag and moves the tag, unless the move has become
 // obsolete.
 func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMove, upstreamRepo string) error {
-	session := newCopySession(o, o.u)
-	release, err := acquireSlot(ctx, session.limits.images)
+	release, err := o.moves.slots.newQueue().tags.acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -226,7 +226,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 	if rule == nil {
 		return err
 	}
-	c := newTagCopier(session, upstreamRepo, *rule)
+	c := newTagCopier(newCopySession(o, o.u), upstreamRepo, *rule)
 	if !isAttachmentTag(pending.tag.name) { // attachment tags are found in the list
 		_, _ = c.listTags(ctx, upstreamRetries()) // without it, each of them is tried
 	}
