@@ -312,11 +312,11 @@ func TestRecordOutlastsStalledDisk(t *testing.T) {
 	g.records.dir = t.TempDir()
 	g.records.claimPrune() // a prune would delete the record, whose blob no manifest names
 	d := digest.FromString("layer")
-	g.records.writeLock(d).Lock() // as a write that does not return holds it
+	g.records.writeMu.Lock() // as a write that does not return holds it
 	g.Record(t.Context(), d, "first")
 	g.Record(t.Context(), d, "second")
 	inMemory := g.ListRecorded(d)
-	g.records.writeLock(d).Unlock()
+	g.records.writeMu.Unlock()
 	g.cfg.Background.Close()
 	if saved, err := os.ReadFile(g.records.path(d)); len(inMemory) != 2 || string(saved) != "first\nsecond\n" {
 		t.Errorf("recorded %v, and saved %q: %v", inMemory, saved, err)

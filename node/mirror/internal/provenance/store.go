@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"hash/crc32"
 	"os"
 	"path/filepath"
 	"slices"
@@ -37,13 +36,7 @@ type store struct {
 	mu       sync.Mutex // serialises changes to both caches, and guards prunedAt
 	prunedAt time.Time
 
-	// writeLocks order the writes of each file. They are separate from mu so that readers never wait for fsync, and
-	// striped so that the downloads of many blobs do not wait for each other's.
-	writeLocks [64]sync.Mutex
-}
-
-func (s *store) writeLock(d digest.Digest) *sync.Mutex {
-	return &s.writeLocks[crc32.ChecksumIEEE([]byte(d))%uint32(len(s.writeLocks))]
+	writeMu sync.Mutex // orders file writes; separate from mu so that readers never wait for fsync
 }
 
 func (s *store) path(d digest.Digest) string {
@@ -120,9 +113,8 @@ func (s *store) isUnsaved(d digest.Digest) bool {
 
 // flush writes the unsaved record of d to its file.
 func (s *store) flush(d digest.Digest) error {
-	mu := s.writeLock(d)
-	mu.Lock()
-	defer mu.Unlock()
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
 	repos, ok := s.unsaved.Get(d)
 	if !ok {
 		return nil // a concurrent flush has written it
