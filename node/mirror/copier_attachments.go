@@ -112,7 +112,7 @@ func (t *tagCopy) listReferrers(ctx context.Context, subject digest.Digest) (ref
 	if t.trustsTagList && !t.isMove.Load() && !t.upstreamHasTag(oci.ReferrersTag(subject)) {
 		return nil, nil
 	}
-	err = t.callUpstream(ctx, func() (err error) {
+	err = t.callUpstream(ctx, func(ctx context.Context) (err error) {
 		referrers, err = t.client.registry.ReferrersFromTag(ctx, t.upstreamRepo, subject)
 		return err
 	})
@@ -137,7 +137,7 @@ func (c *tagCopier) askReferrersAPI(
 		return nil, upstream.ReferrersUnrouted, nil
 	}
 
-	err = c.callUpstream(ctx, func() (err error) {
+	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		referrers, support, err = c.client.registry.ReferrersFromAPI(ctx, c.upstreamRepo, subject)
 		return err
 	})

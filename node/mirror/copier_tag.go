@@ -102,13 +102,13 @@ func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier
 func (c *tagCopier) listTags(ctx context.Context, retries retryPolicy) (tags []string, err error) {
 	list := &tagList{registry: c.client.registry, repo: c.upstreamRepo}
 	defer list.close()
-	err = c.callUpstreamWith(ctx, retries, func() error { return list.readUpTo(ctx, maxShortList) })
+	err = c.callUpstreamWith(ctx, retries, func(ctx context.Context) error { return list.readUpTo(ctx, maxShortList) })
 	// The wait is outside the call, whose place in the upstream's queue the other lists and their tags need.
 	if err == nil && !list.isComplete && c.admitLongList != nil {
 		err = c.admitLongList()
 	}
 	if err == nil && !list.isComplete {
-		err = c.callUpstreamWith(ctx, retries, func() error { return list.readUpTo(ctx, math.MaxInt) })
+		err = c.callUpstreamWith(ctx, retries, func(ctx context.Context) error { return list.readUpTo(ctx, math.MaxInt) })
 	}
 
 	tags = list.tags
@@ -341,7 +341,7 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 
 // resolveAtUpstream returns the manifest that the tag names at the upstream, and when the request was sent.
 func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (head oci.Descriptor, sent time.Time, err error) {
-	err = c.callUpstream(ctx, func() (err error) {
+	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		sent = time.Now()
 		head, err = c.client.registry.Head(ctx, c.upstreamRepo, tag)
 		return err
@@ -422,7 +422,7 @@ func (c *tagCopier) readOrFetchManifest(ctx context.Context, d digest.Digest) (p
 			return parsed, nil, err
 		}
 	}
-	err = c.callUpstream(ctx, func() (err error) {
+	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		parsed, body, err = c.client.registry.Manifest(ctx, c.upstreamRepo, d.String())
 		return err
 	})
