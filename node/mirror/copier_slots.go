@@ -34,14 +34,25 @@ const (
 type tagSlots struct {
 	once         sync.Once
 	tags, costly chan struct{}
+	// pinnedPulls is not copyLimits.pulls, which a sync holds for as long as the pull limit is used up.
+	pinnedPulls chan struct{}
+}
+
+func (s *tagSlots) init() {
+	s.tags = make(chan struct{}, maxTagCopies)
+	s.costly = make(chan struct{}, maxCostlyCopies)
+	s.pinnedPulls = make(chan struct{}, 1)
+}
+
+// acquirePinnedPull waits until no other lookup of a pin may download a manifest.
+func (s *tagSlots) acquirePinnedPull(ctx context.Context) (release func(), err error) {
+	s.once.Do(s.init)
+	return acquireSlot(ctx, s.pinnedPulls)
 }
 
 // newQueue returns the access to the slots for one run of a sync, or for one moved tag.
 func (s *tagSlots) newQueue() *tagQueue {
-	s.once.Do(func() {
-		s.tags = make(chan struct{}, maxTagCopies)
-		s.costly = make(chan struct{}, maxCostlyCopies)
-	})
+	s.once.Do(s.init)
 	return &tagQueue{tags: newTurnstile(s.tags), costly: newTurnstile(s.costly), bulk: make(chan struct{}, maxBulkImages)}
 }
 

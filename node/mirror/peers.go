@@ -183,9 +183,11 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 	if err != nil {
 		return lookupResult{}, err
 	}
-	if err := o.checkPullBudget(ctx, q); err != nil {
+	release, err := o.admitPinnedPull(ctx, q)
+	if err != nil {
 		return lookupResult{}, err
 	}
+	defer release()
 	f, err := o.lookupUnlessSilent(ctx, q)
 	f.IsDenied, f.IsNoMesh = errors.Is(err, oci.ErrDenied), !o.registry.MayBeMesh()
 	err = m.exposeDenialIfRepoUnknown(ctx, q, err)

@@ -169,10 +169,32 @@ func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest)
 	return f, nil
 }
 
+// admitPinnedPull is checkPullBudget for one lookup at a time, if the registry has a pull limit. Each lookup of a pin then
+// sees what the last one has left.
+func (o *upstreamClient) admitPinnedPull(ctx context.Context, q lookupRequest) (release func(), err error) {
+	release = func() {}
+	if q.mayPullForPin() && !o.registry.Budget().Told.IsZero() {
+		if release, err = o.moves.slots.acquirePinnedPull(ctx); err != nil {
+			return nil, oci.ErrUnavailable.Wrap(err)
+		}
+	}
+	if err := o.checkPullBudget(ctx, q); err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// mayPullForPin reports whether q may download a manifest for a pin.
+func (q lookupRequest) mayPullForPin() bool {
+	kind := q.kind()
+	return q.Cause == CauseKeep && (kind == kindTag || kind == kindManifest) && q.Have == ""
+}
+
 // checkPullBudget returns an error if q would download a manifest for a pin from the part of the
 // registry's pull limit that is reserved for clients.
 func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) error {
-	if kind := q.kind(); q.Cause != CauseKeep || (kind != kindTag && kind != kindManifest) || q.Have != "" || !o.isPullBudgetReserved() {
+	if !q.mayPullForPin() || !o.isPullBudgetReserved() {
 		return nil
 	}
 	if isTag := !strings.Contains(q.Reference, ":"); isTag { // a stored tag costs only a HEAD, unless it has moved

@@ -15,6 +15,7 @@
 //	site_images.go         the leader links their blobs; which of them are incomplete
 //	follow.go              when the leader checks a pin at its upstream
 //	follow_check.go        one such check: repositories, tags, and the limits on requests
+//	follow_ahead.go        its lookups for several tags at once
 //	follow_strays.go       the part of a check for tags such as sha256-HEX that follow no image
 //	follow_outcome.go      its stored result, and what that means for the pin's status
 //	upstream_manifests.go  fetches the manifests of a mirrored image and of its attachments

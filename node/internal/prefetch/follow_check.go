@@ -53,6 +53,11 @@ type upstreamCheck struct {
 // run checks the pin's tags against the upstream, and fetches their manifests. A failure of one tag does not
 // stop the others. If several fail, it prefers to return the first failure that makes the pin incomplete.
 func (c *upstreamCheck) run(ctx context.Context) error {
+	remembered := &rememberingMirror{Mirror: c.cfg.Mirror}
+	cfg := *c.cfg
+	cfg.Mirror = remembered
+	c.cfg = &cfg
+
 	c.fetchers = map[string]*manifestFetcher{}
 	c.budget = recheckBudget
 	c.current = taggedImages{}
@@ -68,8 +73,19 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	tags := slices.SortedFunc(maps.Keys(all), repoTag.compare)
 	var incomplete, unknown error
 	start, failures := c.cursor, 0
+	first := start % max(len(tags), 1)
+	tags = slices.Concat(tags[first:], tags[:first])
+	// The tags that are looked up at once double while the upstream answers, so that a failing one gets few requests.
+	batchSize, batchEnd := 1, 0
 	for i := 0; i < len(tags) && failures < maxFailedLookups; i++ {
-		tag := tags[(start+i)%len(tags)]
+		if i == batchEnd {
+			batchEnd = min(i+batchSize, len(tags))
+			batchSize = min(2*batchSize, maxTagsAhead)
+			remembered.forgetImages()
+			c.lookUpAhead(ctx, tags[i:batchEnd], listed)
+		}
+
+		tag := tags[i]
 		err := c.fetchTagManifests(ctx, tag, listed[tag])
 		if c.budget >= 0 || i == 0 {
 			c.cursor = start + i + 1
@@ -79,6 +95,7 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 		}
 		if errors.Is(err, oci.ErrUnavailable) || errors.Is(err, oci.ErrDenied) {
 			failures++
+			batchSize = 1
 		}
 		if failure := prefixError(err, "%s:%s", tag.repo, tag.name); isKnownMissing(failure) {
 			incomplete = cmp.Or(incomplete, failure)
@@ -163,11 +180,7 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 	f := c.fetcherFor(tag.repo)
 	d := c.stored[tag]
 	if isListed {
-		ref := oci.Reference{Tag: tag.name}
-		if isDigest(tag.name) {
-			ref = oci.Reference{Digest: digest.Digest(tag.name)}
-		}
-		switch resolved, err := f.resolveAndStore(ctx, ref); {
+		switch resolved, err := f.resolveAndStore(ctx, tag.reference()); {
 		case err == nil:
 			d = resolved
 		case oci.IsManifestUnknown(err):

@@ -8,7 +8,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -23,6 +26,9 @@ import (
 type fakeRepo struct {
 	Mirror
 	Catalog
+
+	roundTrip time.Duration // of each lookup
+	mu        sync.Mutex    // held by the methods that a check calls
 
 	manifests map[digest.Digest]metadata.Manifest
 	tags      map[string]digest.Digest
@@ -68,12 +74,18 @@ func (r *fakeRepo) putReferrer(subject digest.Digest) digest.Digest {
 	return referrer.Digest
 }
 
+// lookup counts a request to the upstream. The caller holds r.mu, which is free during the round trip.
 func (r *fakeRepo) lookup(what string) error {
 	r.lookups++
+	r.mu.Unlock()
+	time.Sleep(r.roundTrip)
+	r.mu.Lock()
 	return errors.Join(r.failures[""], r.failures[what])
 }
 
 func (r *fakeRepo) FetchManifest(_ context.Context, repo string, ref oci.Reference) (digest.Digest, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	d := ref.Digest
 	if r.stored[d] {
 		return d, nil
@@ -95,6 +107,8 @@ func (r *fakeRepo) FetchManifest(_ context.Context, repo string, ref oci.Referen
 }
 
 func (r *fakeRepo) UpstreamTags(context.Context, string) ([]string, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if err := r.lookup("tags"); err != nil {
 		return nil, err
 	}
@@ -102,6 +116,8 @@ func (r *fakeRepo) UpstreamTags(context.Context, string) ([]string, error) {
 }
 
 func (r *fakeRepo) UpstreamReferrers(_ context.Context, _ string, subject digest.Digest) ([]v1.Descriptor, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	return r.referrers[subject], r.lookup("referrers")
 }
 
@@ -113,10 +129,15 @@ func (r *fakeRepo) CoveringSync(string, string, []v1.Platform) (admin.SyncStatus
 }
 
 func (r *fakeRepo) Manifest(_ context.Context, repo string, ref oci.Reference) (metadata.Manifest, error) {
-	return r.ManifestHere(repo, r.storedTags[repoTag{repo, ref.Tag}])
+	r.mu.Lock()
+	d := r.storedTags[repoTag{repo, ref.Tag}]
+	r.mu.Unlock()
+	return r.ManifestHere(repo, d)
 }
 
 func (r *fakeRepo) ManifestHere(_ string, d digest.Digest) (metadata.Manifest, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if !r.stored[d] {
 		return metadata.Manifest{}, oci.ErrManifestUnknown
 	}
@@ -314,4 +335,29 @@ func TestPinThatCannotBeFollowed(t *testing.T) {
 	if f.status() != (followStatus{}) {
 		t.Errorf("a current sync: %+v", f.status())
 	}
+}
+
+func TestCheckPaysNoRoundTripForEachTagOrPlatform(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFollowedPin(t, admin.Pin{Repo: "app", Tag: "v*"})
+		f.roundTrip = time.Second
+		const tags, platforms = 31, 20
+		for i := range tags {
+			var images []v1.Descriptor
+			for range platforms {
+				images = append(images, f.put("", "amd64"))
+			}
+			f.put(fmt.Sprint("v", i), "", images...)
+		}
+
+		began := time.Now()
+		status := f.check()
+
+		if roundTrips := time.Since(began) / f.roundTrip; status != (followStatus{}) || roundTrips > 16 {
+			t.Errorf("a check took %d round trips, want at most 16: %+v", roundTrips, status)
+		}
+		if want := 1 + 2*tags*(1+platforms); f.lookups != want {
+			t.Errorf("%d lookups, want %d: the tag list, and each manifest with its referrers", f.lookups, want)
+		}
+	})
 }

@@ -33,7 +33,7 @@ func (e missingError) Unwrap() error { return e.error }
 func isKnownMissing(err error) bool { return errors.As(err, new(missingError)) }
 
 // manifestFetcher stores the manifests of mirrored images in the mesh, with those of their attachments.
-// It fetches no blobs. It serves one repository and one check, and is not safe for concurrent use.
+// It fetches no blobs. It serves one repository and one check, and only loadManifest is safe for concurrent use.
 type manifestFetcher struct {
 	cfg  *Config
 	repo string
@@ -119,7 +119,7 @@ func (f *manifestFetcher) fetchImage(ctx context.Context, root digest.Digest, pl
 // fetchTree stores root and its selected descendants, and returns their digests. absent names the
 // first image that the upstream lacks.
 func (f *manifestFetcher) fetchTree(ctx context.Context, root digest.Digest, platforms []v1.Platform) (manifests []digest.Digest, absent string, err error) {
-	for v, err := range oci.Walk(ctx, root, f.loadManifest, oci.WalkFilter{Platforms: platforms}) {
+	for v, err := range oci.WalkAhead(ctx, root, f.loadManifest, oci.WalkFilter{Platforms: platforms}) {
 		isAttestation := v.Platform != nil && v.Platform.OS == "unknown"
 		switch {
 		case err != nil:
