@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -195,7 +196,7 @@ func TestSyncTable(t *testing.T) {
 }
 
 // TestSyncMany moves everything from another registry: hundreds of repositories, and one
-// with thousands of tags. Each request has little to do, and few are under way at once.
+// with thousands of tags. Each request has little to do, and the queue limits the lookups and downloads under way.
 func TestSyncMany(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -219,7 +220,7 @@ func TestSyncMany(t *testing.T) {
 		}
 		once(t, s)
 		// Finding out whether a repository is private takes one HEAD without the account, and one with it.
-		if n := s.Counts(); n.AtOnce > 4 || n.Requests["HEAD manifests"] > got.Tags+2*repositories+10 {
+		if n := s.Counts(); n.AtOnce > 2*queue.MaxTransfers || n.Requests["HEAD manifests"] > got.Tags+2*repositories+10 {
 			t.Errorf("requests %v, %d at once", n.Requests, n.AtOnce)
 		}
 		s.Reset()
