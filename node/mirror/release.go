@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -24,6 +26,9 @@ import (
 
 // ErrReleaseNotDue means that a release must be repeated, because it kept links for a moving tag.
 var ErrReleaseNotDue = errors.New("a tag has not finished moving")
+
+// maxParallelReleases limits the blobs of one repository that a release asks about, or changes the links of, at once.
+const maxParallelReleases = 32
 
 // pinCheck reports whether any zone pins an image of repo that has these tags.
 type pinCheck = func(repo string, tags []string) (bool, error)
@@ -151,26 +156,31 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	if err != nil {
 		return err
 	}
-	for blob := range setIntersection(candidates, irreplaceable) { // so that the upstream is not asked again
-		if err := r.m.Catalog.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+	// With a permanent link, the upstream is not asked again.
+	for _, batch := range splitIntoBatches(setIntersection(candidates, irreplaceable)) {
+		if err := r.changeLinks(ctx, batch, r.m.Catalog.MakeLinkPermanent); err != nil {
 			return err
 		}
 	}
 	idle = setDifference(idle, irreplaceable)
+
 	var version uint64
 	var keptForMoves digestSet
-	for i, blob := range slices.Sorted(maps.Keys(idle)) {
+	for i, batch := range splitIntoBatches(idle) {
 		if now := r.m.Catalog.SettingsVersion(); i == 0 || now != version {
 			if unrequired, keptForMoves, err = r.recheckCandidates(ctx, idle); err != nil {
 				return err
 			}
 			version = now
 		}
-		isDeferred = isDeferred || keptForMoves[blob]
-		if !unrequired[blob] || keptForMoves[blob] {
-			continue
+		var released []digest.Digest
+		for _, blob := range batch {
+			isDeferred = isDeferred || keptForMoves[blob]
+			if unrequired[blob] && !keptForMoves[blob] {
+				released = append(released, blob)
+			}
 		}
-		if err := r.m.Catalog.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+		if err := r.changeLinks(ctx, released, r.m.Catalog.ReleaseLink); err != nil {
 			return err
 		}
 	}
@@ -178,6 +188,32 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 		return ErrReleaseNotDue
 	}
 	return nil
+}
+
+// splitIntoBatches returns the batches in which a release handles blobs. The first has only one blob, so that each retry
+// costs a failing upstream or leader only one request.
+func splitIntoBatches(blobs digestSet) [][]digest.Digest {
+	if len(blobs) == 0 {
+		return nil
+	}
+	sorted := slices.Sorted(maps.Keys(blobs))
+	return slices.AppendSeq([][]digest.Digest{sorted[:1]}, slices.Chunk(sorted[1:], maxParallelReleases))
+}
+
+// changeLinks calls change for the links of blobs concurrently, so that they share commits. A link may be gone already.
+func (r release) changeLinks(
+	ctx context.Context, blobs []digest.Digest, change func(context.Context, string, digest.Digest) error,
+) error {
+	var changes errgroup.Group
+	for _, blob := range blobs {
+		changes.Go(func() error {
+			if err := change(ctx, r.repo, blob); !errors.Is(err, oci.ErrBlobUnknown) {
+				return err
+			}
+			return nil
+		})
+	}
+	return changes.Wait()
 }
 
 // recheckCandidates returns the candidates that no pin or sync requires as of the latest commit. It also
@@ -213,14 +249,28 @@ func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) 
 // dependents.
 func (r release) blobsOfIrreplaceableImages(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
 	missing := digestSet{}
-	for blob := range blobs {
-		_, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep})
-		if errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrNameUnknown) {
-			missing[blob] = true
-		} else if err != nil {
+	var mu sync.Mutex // guards missing
+	lookUp := func(blob digest.Digest) error {
+		q := lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep}
+		_, err := r.m.askCoordinator(ctx, r.u, q)
+		if !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrNameUnknown) {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		missing[blob] = true
+		return nil
+	}
+	for _, batch := range splitIntoBatches(blobs) {
+		var lookups errgroup.Group
+		for _, blob := range batch {
+			lookups.Go(func() error { return lookUp(blob) })
+		}
+		if err := lookups.Wait(); err != nil {
 			return nil, err
 		}
 	}
+
 	var images []digest.Digest
 	for d, node := range g.manifests {
 		if slices.ContainsFunc(node.blobs, func(b oci.Descriptor) bool { return missing[b.Digest] }) {
