@@ -181,9 +181,8 @@ func TestSyncKeepsPaceWithARateLimit(t *testing.T) {
 
 		got := c.synced(0, repo)
 		requests := s.Counts().Requests
-		t.Log(got.Ended.Sub(got.Began), requests)
-		if got.State != admin.SyncCurrent || requests["GET manifests"] > 3*tags {
-			t.Errorf("status %+v after the requests %v, want all tags with few refusals", got, requests)
+		if got.State != admin.SyncCurrent || requests["GET manifests"] > 3*tags || got.Ended.Sub(got.Began) > time.Minute {
+			t.Errorf("status %+v after the requests %v, want all tags within a minute, and few refusals", got, requests)
 		}
 	})
 }
