@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -18,10 +19,9 @@ import (
 // copyLimits limits all transfers from one upstream at one node, so that background copies neither
 // delay clients nor need much memory, however many tags there are. Each channel is a semaphore.
 type copyLimits struct {
-	queue  queue.Queue
-	pulls  chan struct{} // manifest downloads that count against the registry's pull limit
-	images chan struct{} // tags being copied
-	blobs  chan struct{} // blobs being copied by any node
+	queue queue.Queue
+	pulls chan struct{} // manifest downloads that count against the registry's pull limit
+	blobs chan struct{} // blobs being copied by any node
 }
 
 // maxRequestedBlobs bounds the connections to the fetchers, whose own queues decide when a blob is downloaded.
@@ -29,9 +29,8 @@ const maxRequestedBlobs = 4 * queue.MaxTransfers
 
 func newCopyLimits() *copyLimits {
 	return &copyLimits{
-		pulls:  make(chan struct{}, 1),
-		images: make(chan struct{}, queue.MaxTransfers),
-		blobs:  make(chan struct{}, maxRequestedBlobs),
+		pulls: make(chan struct{}, 1),
+		blobs: make(chan struct{}, maxRequestedBlobs),
 	}
 }
 
@@ -104,11 +103,15 @@ type copySession struct {
 	waiting    int        // goroutines in waitWithReason
 	waitReason string     // of the goroutine that began to wait last
 	unanswered int        // consecutive requests that failed with ErrUnavailable
+
+	answers   atomic.Int64  // counts the requests that were answered
+	retryTurn chan struct{} // a semaphore for the one request that is retried after a rate limit
 }
 
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
 	s := &copySession{m: client.m, u: u, client: client, limits: client.limits, abort: func(error) {}}
 	s.checkCurrent = s.checkStillOnline
+	s.retryTurn = make(chan struct{}, 1)
 	return s
 }
 
@@ -128,7 +131,25 @@ func isRateLimited(err error) bool { return errors.Is(err, oci.ErrTooManyRequest
 // status of the sync.
 func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() error) error {
 	policy.firstDelay = s.m.Pause
+	hasTurn := false
+	defer func() {
+		if hasTurn {
+			<-s.retryTurn
+		}
+	}()
 	policy.wait = func(ctx context.Context, delay time.Duration, err error) error {
+		// One request at a time waits out a rate limit, and the others follow it at once. If each backed off by
+		// itself, most would sleep for minutes after the limit had ended.
+		if isRateLimited(err) && policy.isFree != nil && !hasTurn {
+			isFirst := len(s.retryTurn) == 0
+			if _, err := acquireSlot(ctx, s.retryTurn); err != nil {
+				return err
+			}
+			hasTurn = true
+			if !isFirst {
+				return nil
+			}
+		}
 		if isRateLimited(err) {
 			return s.waitWithReason(ctx, delay, s.u.Host+" is rate-limiting or overloaded")
 		}
@@ -154,6 +175,7 @@ func upstreamRetries() retryPolicy {
 
 // callUpstreamWith is callUpstream with the given retries.
 func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, request func(context.Context) error) error {
+	answersAtFailure := int64(-1) // s.answers when the first attempt had ended
 	err := s.retry(ctx, policy, func() error {
 		if err := s.waitForBackoff(ctx); err != nil {
 			return err
@@ -166,12 +188,19 @@ func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, 
 		if err = request(upstream.WithAdmission(ctx)); ctx.Err() == nil {
 			s.client.recordBackgroundResult(err)
 		}
+		if answersAtFailure < 0 {
+			answersAtFailure = s.answers.Load()
+		}
 		return err
 	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	s.abortIfTooManyUnanswered(err)
+
+	// Requests for a few broken images all end last, after their retries. They are not in a row if others were answered meanwhile.
+	if !isUnavailable(err) || s.answers.Load() == answersAtFailure {
+		s.abortIfTooManyUnanswered(err)
+	}
 	return err
 }
 
@@ -204,6 +233,7 @@ func (s *copySession) abortIfTooManyUnanswered(err error) {
 	defer s.mu.Unlock()
 	if !isUnavailable(err) {
 		s.unanswered = 0
+		s.answers.Add(1)
 		return
 	}
 	s.unanswered++
