@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"github.com/opencontainers/go-digest"
 )
 
@@ -77,7 +78,7 @@ type Ledger struct {
 	self string
 
 	mu        sync.Mutex
-	chains    map[digest.Digest]*chain
+	chains    *simplelru.LRU[digest.Digest, *chain]
 	slowUntil map[string]time.Time // nodes that slowed down others, with the expiry of that mark
 	lastPlace int64                // the last position assigned
 	headPlace int64                // the head's own position, before all others whatever the clocks say
@@ -125,8 +126,9 @@ type follower struct {
 
 // New returns an empty ledger for the zone head self.
 func New(self string, now time.Time) *Ledger {
+	chains, _ := simplelru.NewLRU[digest.Digest, *chain](maxChains, nil) // fails only for a size below 1
 	return &Ledger{
-		self: self, chains: map[digest.Digest]*chain{}, headPlace: now.UnixNano() / 2, lastPlace: now.UnixNano(),
+		self: self, chains: chains, headPlace: now.UnixNano() / 2, lastPlace: now.UnixNano(),
 		slowUntil: map[string]time.Time{},
 	}
 }
@@ -204,24 +206,26 @@ func (l *Ledger) chainPositionFor(s Step, now time.Time) int64 {
 // getOrCreateChain returns the chain of d. Before it creates one, it drops expired entries and, at
 // the limit, the least recently used chain.
 func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
-	n := l.chains[d]
-	if n == nil {
-		maps.DeleteFunc(l.chains, func(_ digest.Digest, n *chain) bool { return now.Sub(n.lastUsed) > chainTTL })
-		if len(l.chains) >= maxChains {
-			var oldest digest.Digest
-			for d, n := range l.chains {
-				if oldest == "" || n.lastUsed.Before(l.chains[oldest].lastUsed) {
-					oldest = d
-				}
-			}
-			delete(l.chains, oldest)
-		}
+	n, exists := l.chains.Get(d)
+	if !exists {
+		l.dropExpiredChains(now)
 		maps.DeleteFunc(l.slowUntil, func(_ string, until time.Time) bool { return !now.Before(until) })
 		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil}
-		l.chains[d] = n
+		l.chains.Add(d, n)
 	}
 	n.lastUsed = now
 	return n
+}
+
+// dropExpiredChains removes the chains that have not been used for chainTTL.
+func (l *Ledger) dropExpiredChains(now time.Time) {
+	for {
+		_, oldest, exists := l.chains.GetOldest()
+		if !exists || now.Sub(oldest.lastUsed) <= chainTTL {
+			return
+		}
+		l.chains.RemoveOldest()
+	}
 }
 
 // recordProgressReport updates the state of the node that sent the progress report s, and returns that state.

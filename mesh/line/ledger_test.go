@@ -253,7 +253,7 @@ func TestNeighbours(t *testing.T) {
 }
 
 func (c *crowd) waits(node string) bool {
-	return c.chains[digest.FromString("blob")].nodes[node].isWaiting
+	return c.blobChain().nodes[node].isWaiting
 }
 
 func TestFetcherKeepsItsStreamUntilARelayIsAhead(t *testing.T) {
@@ -534,24 +534,30 @@ func TestLedgerIsBounded(t *testing.T) {
 	for i := range 2 * maxChains {
 		c.say(fmt.Sprint(i), Step{Node: "a", Ask: true})
 	}
-	if n := len(c.chains); n != maxChains {
+	if n := c.chains.Len(); n != maxChains {
 		t.Errorf("%d chains, want %d", n, maxChains)
 	}
 	for i := range 2 * maxChainNodes {
 		c.ask(fmt.Sprint("n", i))
 	}
-	if n := len(c.chains[digest.FromString("blob")].nodes); n != maxChainNodes {
+	if n := len(c.blobChain().nodes); n != maxChainNodes {
 		t.Errorf("%d nodes in the chain, want %d", n, maxChainNodes)
 	}
 	for i := range 2 * maxAvoided {
 		c.say("blob", Step{Node: "b", Left: fmt.Sprint("n", i), Ask: true})
 	}
-	if n := len(c.chains[digest.FromString("blob")].nodes["b"].avoidUntil); n > maxAvoided {
+	if n := len(c.blobChain().nodes["b"].avoidUntil); n > maxAvoided {
 		t.Errorf("%d nodes that one has left, want at most %d", n, maxAvoided)
 	}
 	c.now = c.now.Add(chainTTL + time.Minute)
 	c.say("new", Step{Node: "a", Ask: true})
-	if n := len(c.chains); n != 1 {
+	if n := c.chains.Len(); n != 1 {
 		t.Errorf("%d chains after a long time, want the new one", n)
 	}
+}
+
+// blobChain returns the chain of the crowd's blob, or nil.
+func (c *crowd) blobChain() *chain {
+	n, _ := c.chains.Peek(digest.FromString("blob"))
+	return n
 }

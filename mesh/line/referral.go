@@ -12,7 +12,7 @@ import (
 func (l *Ledger) Refer(d digest.Digest, s Step, now time.Time) Turn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := l.chains[d]
+	n, _ := l.chains.Peek(d)
 	if n == nil {
 		return Turn{}
 	}

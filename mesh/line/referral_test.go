@@ -37,7 +37,7 @@ func TestRefer(t *testing.T) {
 					t.Fatalf("referred to %q, want %q", got, row.want)
 				}
 			}
-			if n := c.chains[digest.FromString("blob")]; n != nil && n.nodes["far"] != nil {
+			if n := c.blobChain(); n != nil && n.nodes["far"] != nil {
 				t.Error("a node of another zone stands in the chain")
 			}
 		})
