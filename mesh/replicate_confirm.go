@@ -84,7 +84,6 @@ type confirmation struct {
 	self       ring.Node
 	candidates []ring.Node // other live nodes that may store a confirming copy, best first
 	entryLane  []ring.Node // the entry node of this zone and the targets to which it relays; may be nil
-	size       int64       // of the blob
 	fullZone   string      // of a node that lacks room, if the push has failed only for that
 }
 
@@ -98,15 +97,16 @@ func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, stag
 	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return peers.ContainsNode(targets, n.ID) })
 	c := &confirmation{quorum: r.WriteQuorum(), candidates: others(slices.Concat(live, r.StandIns()))}
 	c.self, _ = r.Node(b.self.ID)
-	c.size, _ = b.local.Touch(d)
+	size, _ := b.local.Touch(d)
 	entries := staged.entryNodes(others(live))
-	if c.size >= minRelayedSize && !slices.ContainsFunc(entries, func(n ring.Node) bool { return n.Zone == b.self.Zone }) {
+	if size >= minRelayedSize && !slices.ContainsFunc(entries, func(n ring.Node) bool { return n.Zone == b.self.Zone }) {
 		// The usual entry node comes first, because a copy relayed to it would share its link with the other uploads.
 		ranked := slices.DeleteFunc(r.Rank(b.entryKey()), func(n ring.Node) bool { return !peers.ContainsNode(targets, n.ID) })
 		local := preferOtherDomains(b.filterStageReceivers(others(ranked), b.self.Zone), c.self)
 		entries = append(entries, local[:min(len(local), 1)]...)
 	}
 	c.placement = b.newPlacement(d, others(targets), fallbacks, entries...)
+	c.size = size
 	c.repo, c.staged, c.needsTwoZones = repo, staged, c.quorum.Zones > 1
 	for _, lane := range c.lanes[:len(entries)] {
 		if lane[0].Zone == b.self.Zone {

@@ -41,6 +41,7 @@ const (
 type placement struct {
 	b                *Blobs
 	digest           digest.Digest
+	size             int64         // of the blob; 0 unless this node has received the push
 	cause            Cause         // cause under which cross-zone bytes are counted
 	repo             string        // repository of the push, if known
 	staged           stagedUpload  // the streams that carried bytes during the upload
@@ -360,8 +361,8 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone,
-		&linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.isRepair}, p.b.self.Timeouts.Durable)
+	waiter := &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.isRepair, Size: p.size}
+	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, waiter, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}

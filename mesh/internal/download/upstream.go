@@ -12,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -60,19 +59,11 @@ func (svc *Service) Import(ctx context.Context, d digest.Digest, read oci.Read, 
 }
 
 // isHeldByOtherMember reports whether another member confirms within peers.ProbeTimeout that it holds d.
+// Concurrent imports share their requests, because each would otherwise open a connection to every member.
 func (svc *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	others := slices.DeleteFunc(svc.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == svc.self.ID })
-	answers, _ := peer.Gather(ctx, others, svc.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
-		held, err := svc.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d})
-		if err != nil || !held[0] {
-			return false, err
-		}
-		cancel() // one holder is enough
-		return true, nil
-	})
-	return slices.ContainsFunc(answers, func(a peer.Answer[ring.Node, bool]) bool { return a.Value })
+	isSkipped := func(n ring.Node) bool { return n.ID == svc.self.ID || n.Down }
+	_, isFound := svc.peers.FindHolder(ctx, slices.DeleteFunc(svc.self.Members.Ring().Nodes(), isSkipped), d)
+	return isFound
 }
 
 // openSourceOnce makes one round over all sources, with the bucket and the upstream last, and opens the first that serves

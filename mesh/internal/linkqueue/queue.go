@@ -16,6 +16,9 @@ const (
 	minLinkConcurrency = 4
 	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
 	fastCopyDuration = time.Second
+	// initialBurstSize is how many bytes of awaited copies may exceed the limit before the link has proved slow.
+	// It saves small blobs the first round trips of the limit's rise, and takes two seconds at 1 Mbit/s.
+	initialBurstSize = 256 << 10
 	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
 	// reconcile pass.
 	maxLinkQueueLen = 1024
@@ -48,6 +51,7 @@ type Queue struct {
 	mu          sync.Mutex
 	concurrency int     // current limit for inFlight
 	inFlight    int     // copies being sent
+	burstLeft   int64   // bytes that remain of initialBurstSize
 	turns       int     // slots granted so far
 	waiting     []*Copy // in order of arrival
 	warnedFull  bool    // the warning about a full queue was logged since the queue was last empty
@@ -57,6 +61,7 @@ type Queue struct {
 type Copy struct {
 	IsAwaited func() bool // reports whether a push waits for the copy
 	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
+	Size      int64       // of the blob, in bytes; 0 if it is unknown
 	granted   chan struct{}
 }
 
@@ -65,7 +70,7 @@ func (l *Queues) forZone(zone string) *Queue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byZone[zone] == nil {
-		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency}
+		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency, burstLeft: initialBurstSize}
 	}
 	return l.byZone[zone]
 }
@@ -147,20 +152,34 @@ func (q *Queue) Release(created bool, took time.Duration) {
 		q.concurrency = min(q.concurrency+1, q.maxConcurrency)
 	default:
 		q.concurrency = max(q.concurrency/2, minLinkConcurrency)
+		q.burstLeft = 0
 	}
 	q.admitWaiting()
 }
 
 // admitWaiting grants free slots to waiting copies. The caller holds q.mu.
 func (q *Queue) admitWaiting() {
-	for q.inFlight < q.concurrency && len(q.waiting) > 0 {
+	for len(q.waiting) > 0 {
 		i := q.nextToAdmit()
+		if q.inFlight >= q.concurrency && !q.tryBurst(q.waiting[i]) {
+			break
+		}
 		close(q.waiting[i].granted)
 		q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
 		q.inFlight++
 		q.turns++
 	}
 	q.warnedFull = q.warnedFull && len(q.waiting) > 0
+}
+
+// tryBurst reports whether t may be sent beyond the current limit, and if so takes its size from the initial burst.
+func (q *Queue) tryBurst(t *Copy) bool {
+	fits := t.Size > 0 && t.Size <= q.burstLeft && q.inFlight < q.maxConcurrency
+	if !fits || !t.IsAwaited() {
+		return false
+	}
+	q.burstLeft -= t.Size
+	return true
 }
 
 // nextToAdmit returns the index of the waiting copy that gets the next slot.

@@ -83,3 +83,34 @@ func TestLinkFull(t *testing.T) {
 		}
 	})
 }
+
+func TestInitialBurstIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T) {
+	for name, row := range map[string]struct {
+		size               int64
+		isAwaited, wasSlow bool
+		want               int
+	}{
+		"small":           {size: 16 << 10, isAwaited: true, want: 20},
+		"tiny":            {size: 100, isAwaited: true, want: 64},
+		"large":           {size: 1 << 20, isAwaited: true, want: 4},
+		"of unknown size": {isAwaited: true, want: 4},
+		"not awaited":     {size: 16 << 10, want: 4},
+		"on a slow link":  {size: 16 << 10, isAwaited: true, wasSlow: true, want: 4},
+	} {
+		q := New(64, slog.New(slog.DiscardHandler)).forZone("b")
+		enqueue := func() {
+			q.enqueue(&Copy{Size: row.size, IsAwaited: func() bool { return row.isAwaited }, granted: make(chan struct{})})
+		}
+		if row.wasSlow {
+			enqueue()
+			q.Release(true, time.Minute)
+		}
+
+		for range 100 {
+			enqueue()
+		}
+		if q.inFlight != row.want {
+			t.Errorf("%s: %d of 100 copies are sent at once, want %d", name, q.inFlight, row.want)
+		}
+	}
+}

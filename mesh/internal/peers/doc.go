@@ -9,7 +9,7 @@
 //	client.go          Client; unresponsive members; opens connections ahead of a transfer
 //	call.go            small requests to members
 //	holdings.go        asks a member which blobs it holds, or to confirm its copies
-//	neighbours.go      asks the nodes of this zone for a blob, in shared requests
+//	neighbours.go      asks members for a blob, in shared requests
 //	body.go            request bodies with timeouts
 //	copy_body.go       the received body of a copy: its timeout, acknowledgements, and stopping it early
 //	probe.go           sends and reads arbitrary bytes to measure a link

@@ -21,7 +21,7 @@ type neighbours struct {
 	byID map[string]*neighbour
 }
 
-// neighbour is a node of this zone. It gets one request at a time, with all questions that have come up meanwhile.
+// neighbour is a member that FindHolder asks. It gets one request at a time, with all questions that have come up meanwhile.
 type neighbour struct {
 	queued     []holdingQuestion
 	askedAt    time.Time // start of the running request; zero if there is none
@@ -33,7 +33,7 @@ type holdingQuestion struct {
 	holder chan<- string // gets the neighbour's ID if it holds the blob, and else ""; never blocks
 }
 
-// FindHolder returns the first of nodes, which are in this zone, to say that it holds d durably. It waits for at most
+// FindHolder returns the first of nodes to say that it holds d durably. It waits for at most
 // ProbeTimeout, and not at all for a node that has lately been silent for so long. Such a node is still asked, so that it
 // counts again as soon as it answers.
 func (c *Client) FindHolder(ctx context.Context, nodes []ring.Node, d digest.Digest) (holder string, isFound bool) {
