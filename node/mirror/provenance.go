@@ -10,7 +10,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
 )
@@ -20,7 +19,7 @@ func newProvenanceGuard(m *Mirror) *provenance.Guard {
 		ID:              m.ID,
 		Dir:             m.ProvenanceDir,
 		Catalog:         m.unguarded,
-		Peers:           recordPeers{m},
+		Peers:           recordPeers{m, &recordClient{client: m.Client, background: m.background}},
 		Upstreams:       m.upstreams.Current,
 		Linking:         m.Linking,
 		IsPublic:        m.Public,
@@ -101,20 +100,28 @@ func (m *Mirror) authorizeLink(ctx context.Context, repo string, d digest.Digest
 	return nil
 }
 
-// serveBlobRepositories returns the handler that tells a peer which repositories this node has recorded for a blob.
+// serveBlobRepositories returns the handler that tells a peer which repositories this node has recorded for blobs.
 func (m *Mirror) serveBlobRepositories(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		var d digest.Digest
-		if decodeRequest(r, &d) != nil || d.Validate() != nil {
+		var query json.RawMessage
+		if decodeRequest(r, &query) != nil {
 			refuse(w, oci.ErrDigestInvalid)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(m.provenance.ListRecorded(d)) // fails only if the peer has disconnected
+		answer, err := answerRecordQuery(query, m.provenance.ListRecorded)
+		if err != nil {
+			refuse(w, err)
+			return
+		}
+		_ = json.NewEncoder(w).Encode(answer) // fails only if the peer has disconnected
 	}
 }
 
 // recordPeers reaches the records of other nodes through provenancePath.
-type recordPeers struct{ m *Mirror }
+type recordPeers struct {
+	m *Mirror
+	*recordClient
+}
 
 // ListMembers implements provenance.Peers.
 func (p recordPeers) ListMembers() []ring.Node { return p.m.Ring().Nodes() }
@@ -132,10 +139,4 @@ func (p recordPeers) ListLikelyFetchers(u *upstreamConfig, d digest.Digest) (ids
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
-}
-
-// FetchRecord implements provenance.Peers.
-func (p recordPeers) FetchRecord(ctx context.Context, id string, d digest.Digest) (repos []string, err error) {
-	err = peer.Call(ctx, p.m.Client, peer.Request{Node: id, Path: provenancePath, JSON: d, Idempotent: true}, &repos)
-	return repos, err
 }
