@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
 const (
@@ -13,6 +15,8 @@ const (
 	copyProgressInterval = 3 * time.Second
 	// maxAskedFetchers covers the fetcher of a blob, and those that take over if it fails.
 	maxAskedFetchers = 3
+	// transferListTTL is how long one answer of a fetcher serves all blobs.
+	transferListTTL = time.Second
 )
 
 // countArrivingBytes passes the progress of req to c.onBytesCopied, until the caller calls finish.
@@ -47,11 +51,32 @@ func (c *tagCopier) countArrivingBytes(ctx context.Context, req fetchRequest) (f
 func (c *tagCopier) findReceivedBytes(ctx context.Context, req fetchRequest) int64 {
 	fetchers := c.m.rankFetchers(c.u, req)
 	for _, id := range fetchers[:min(len(fetchers), maxAskedFetchers)] {
-		for _, transfer := range c.m.blobs.TransfersTo(ctx, []string{id}) {
+		for _, transfer := range c.m.listTransfersTo(ctx, id) {
 			if transfer.Digest == req.Digest {
 				return transfer.Received
 			}
 		}
 	}
 	return 0
+}
+
+// transferLists shares the fetchers' lists of their downloads. Hundreds of blobs may wait for a slow link, and a
+// request for each would take a connection of its own.
+type transferLists struct {
+	running work.Flights[string, []mesh.Transfer] // by node ID
+	recent  work.Cache[string, []mesh.Transfer]   // by node ID
+}
+
+// listTransfersTo returns the downloads of the node id, or nil if it does not answer.
+func (m *Mirror) listTransfersTo(ctx context.Context, id string) []mesh.Transfer {
+	if list, isRecent := m.transferLists.recent.Get(id); isRecent {
+		return list
+	}
+	fetch := func(ctx context.Context) ([]mesh.Transfer, error) {
+		list := m.blobs.TransfersTo(ctx, []string{id})
+		m.transferLists.recent.Put(id, list, transferListTTL)
+		return list, nil
+	}
+	list, _ := m.transferLists.running.Do(ctx, m.background, id, peerIdleTimeout, fetch) // fails only if the caller ends
+	return list
 }

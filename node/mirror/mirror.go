@@ -223,7 +223,8 @@ type Mirror struct {
 	backgroundProofs jobGroup // verifications that this node's pins and syncs wait for
 	verifications    jobGroup // verifications that this node runs
 
-	stats statsByHost
+	stats         statsByHost
+	transferLists transferLists
 
 	background *tasks.Group
 }

@@ -28,7 +28,7 @@ const (
 
 	reportPath = "/node/mirror/report" // returns an upstreamReport for each upstream
 
-	provenancePath = "/node/mirror/provenance" // takes a digest; returns the repositories recorded for it
+	provenancePath = "/node/mirror/provenance" // takes a digest or a list; see answerRecordQuery
 	// verifyPath is fetchPath for a verification.
 	verifyPath = "/node/mirror/verify"
 )

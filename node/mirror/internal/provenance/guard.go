@@ -20,6 +20,7 @@ import (
 type Catalog interface {
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	Homes(ds []digest.Digest, see func(i int, repo, tag string) metadata.Look) error
+	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 }
 
 // Config holds what a Guard needs from its mirror. A field is required unless it is called optional.
@@ -210,11 +211,7 @@ func (g *Guard) requiredProof(u *upstreams.Upstream, repo string, d digest.Diges
 	if _, err := g.cfg.Catalog.BlobHere(repo, d); err == nil {
 		return proofNone, nil
 	}
-	naming, linking, err := g.reposUsingBlob(d)
-	if err != nil {
-		return proofBytes, err
-	}
-	if slices.ContainsFunc(linking, g.isPublic) || slices.ContainsFunc(recorded, g.isPublic) {
+	if slices.ContainsFunc(recorded, g.isPublic) {
 		return proofNone, nil // anyone can pull the blob there
 	}
 	set := g.cfg.Upstreams()
@@ -222,9 +219,21 @@ func (g *Guard) requiredProof(u *upstreams.Upstream, repo string, d digest.Diges
 		owner := set.Lookup(other)
 		return owner != nil && owner.Folder == u.Folder
 	}
+	isRecordedForSibling := slices.ContainsFunc(recorded, isSibling)
+	naming, err := g.listRelevantNaming(repo, d, isRecordedForSibling)
+	if err != nil {
+		return proofBytes, err
+	}
+	linking, err := g.listLinking(d)
+	if err != nil {
+		return proofBytes, err
+	}
+	if slices.ContainsFunc(linking, g.isPublic) {
+		return proofNone, nil // anyone can pull the blob there
+	}
 	restricted := slices.DeleteFunc(slices.Concat(naming, recorded), func(other string) bool { return other == repo || g.isPublic(other) })
 	// A link in a sibling shows nothing: the blob may have been pushed while the upstream was offline.
-	isFromUpstream := slices.ContainsFunc(recorded, isSibling) ||
+	isFromUpstream := isRecordedForSibling ||
 		(len(linking) == 0 && !slices.ContainsFunc(restricted, func(other string) bool { return !isSibling(other) }))
 	_, isConfirmed := g.confirmedBlobs.Get(repoBlob{repo, d})
 	switch {
@@ -242,17 +251,42 @@ func (g *Guard) requiredProof(u *upstreams.Upstream, repo string, d digest.Diges
 	return proofHead, nil
 }
 
+// listRelevantNaming is listNaming for the proof that repo needs. If d is recorded for a restricted repository of the
+// same upstream, and repo names d, no other repository changes that proof. They are then not read, because
+// thousands may share a base layer, and each of them asks.
+func (g *Guard) listRelevantNaming(repo string, d digest.Digest, isRecordedForSibling bool) ([]string, error) {
+	if isRecordedForSibling {
+		if manifests, err := g.cfg.Catalog.NamedBy(repo, d); err == nil && len(manifests) > 0 {
+			return []string{repo}, nil
+		}
+	}
+	return g.listNaming(d)
+}
+
 // reposUsingBlob returns the repositories in which a manifest names d, and those that link d.
 func (g *Guard) reposUsingBlob(d digest.Digest) (naming, linking []string, err error) {
+	if naming, err = g.listNaming(d); err == nil {
+		linking, err = g.listLinking(d)
+	}
+	return naming, linking, err
+}
+
+// listNaming returns the repositories in which a manifest names d.
+func (g *Guard) listNaming(d digest.Digest) (naming []string, err error) {
 	err = g.cfg.Catalog.Homes([]digest.Digest{d}, func(_ int, repo, _ string) metadata.Look {
 		naming = append(naming, repo)
 		return metadata.Elsewhere
 	})
-	if err == nil && g.cfg.Linking != nil {
-		const enough = 1000 // a link beyond these could only make the proof unnecessary
-		linking, err = g.cfg.Linking(d, "", enough)
+	return naming, err
+}
+
+// listLinking returns repositories that link d.
+func (g *Guard) listLinking(d digest.Digest) ([]string, error) {
+	if g.cfg.Linking == nil {
+		return nil, nil
 	}
-	return naming, linking, err
+	const enough = 1000 // a link beyond these could only make the proof unnecessary
+	return g.cfg.Linking(d, "", enough)
 }
 
 func (g *Guard) isPublic(repo string) bool { return g.cfg.IsPublic != nil && g.cfg.IsPublic(repo) }

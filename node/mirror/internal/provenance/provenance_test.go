@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -18,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/tasks"
+	"github.com/flotilla-registry/flotilla/internal/test/disktrace"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
@@ -174,6 +176,13 @@ func (f *fakeMesh) Homes(ds []digest.Digest, see func(int, string, string) metad
 	return f.readErr
 }
 
+func (f *fakeMesh) NamedBy(repo string, d digest.Digest) ([]digest.Digest, error) {
+	if d != digest.FromString("layer") || !slices.Contains(f.naming, repo) {
+		return nil, f.readErr
+	}
+	return []digest.Digest{digest.FromString("manifest")}, f.readErr
+}
+
 func (f *fakeMesh) ListMembers() []ring.Node {
 	return []ring.Node{{ID: "self"}, {ID: "peer", Down: f.isPeerDown}}
 }
@@ -320,5 +329,75 @@ func TestRecordOutlastsStalledDisk(t *testing.T) {
 	g.cfg.Background.Close()
 	if saved, err := os.ReadFile(g.records.path(d)); len(inMemory) != 2 || string(saved) != "first\nsecond\n" {
 		t.Errorf("recorded %v, and saved %q: %v", inMemory, saved, err)
+	}
+}
+
+// scanCounter counts the scans of all repositories that name a blob.
+type scanCounter struct {
+	Catalog
+	scans int
+}
+
+func (c *scanCounter) Homes(ds []digest.Digest, see func(int, string, string) metadata.Look) error {
+	c.scans++
+	return c.Catalog.Homes(ds, see)
+}
+
+func TestASharedLayerIsJudgedWithoutReadingAllItsRepositories(t *testing.T) {
+	all := []string{appRepo, siblingRepo, "hr/pay"}
+	for name, row := range map[string]struct {
+		naming    []string
+		recorded  string
+		want      proof
+		wantScans int
+	}{
+		"recorded for a public repository": {all, "public", proofNone, 0},
+		"recorded for a sibling":           {all, siblingRepo, proofHead, 0},
+		"not named in this repository":     {all[1:], siblingRepo, proofBytes, 1},
+		"recorded for another upstream":    {all, "other.example/pay", proofBytes, 1},
+	} {
+		g := newGuard(t, &fakeMesh{naming: row.naming})
+		catalog := &scanCounter{Catalog: g.cfg.Catalog}
+		g.cfg.Catalog = catalog
+		d := digest.FromString("layer")
+		g.records.addInMemory(d, []string{row.recorded})
+
+		got, err := g.requiredProof(g.cfg.Upstreams().Lookup(appRepo), appRepo, d)
+		if err != nil || got != row.want || catalog.scans != row.wantScans {
+			t.Errorf("%s: proof %d after %d scans (%v), want %d after %d", name, got, catalog.scans, err, row.want, row.wantScans)
+		}
+	}
+}
+
+func TestConcurrentRecordsShareOneSyncOfTheDirectory(t *testing.T) {
+	const blobs = 20
+	records := &store{dir: t.TempDir()}
+	blob := func(i int) digest.Digest { return digest.FromString(strconv.Itoa(i)) }
+	flushAll := func() error {
+		for i := range blobs {
+			records.addInMemory(blob(i), []string{appRepo})
+		}
+		var batch *flushBatch
+		for i := range blobs {
+			batch, _ = records.joinBatch(blob(i))
+		}
+		records.runBatch(batch)
+		return batch.writes[blob(0)].err
+	}
+
+	disktrace.ExpectFailure(t, records.dir, "sync .", flushAll)
+	if !records.isUnsaved(blob(1)) {
+		t.Error("a record counts as saved although the sync of its directory has failed")
+	}
+
+	// The files are synced by other goroutines, which the trace does not see.
+	if calls := disktrace.Record(t, records.dir, flushAll); !slices.Equal(calls, []string{"sync ."}) {
+		t.Errorf("a batch of %d records waits for %q in turn, want one sync of the directory", blobs, calls)
+	}
+	reopened := &store{dir: records.dir}
+	for i := range blobs {
+		if got := reopened.repos(blob(i)); records.isUnsaved(blob(i)) || !slices.Equal(got, []string{appRepo}) {
+			t.Errorf("record %d has %q on the disk, or still counts as unsaved", i, got)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package provenance
 import (
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -22,6 +24,9 @@ const (
 	recordCacheTTL   = time.Hour
 	unsavedRecordTTL = 30 * 24 * time.Hour
 	pruneInterval    = 24 * time.Hour
+
+	// maxConcurrentWrites limits the record files that are written at once. Each may block a thread in a sync.
+	maxConcurrentWrites = 64
 )
 
 // store lists, for each blob, the mirrored repositories for which the mesh obtained it
@@ -33,10 +38,11 @@ type store struct {
 	cache   work.Cache[digest.Digest, []string]
 	unsaved work.Cache[digest.Digest, []string] // records that are newer than their files
 
-	mu       sync.Mutex // serialises changes to both caches, and guards prunedAt
-	prunedAt time.Time
+	mu        sync.Mutex // serialises changes to both caches, and guards the two fields below
+	prunedAt  time.Time
+	nextBatch *flushBatch // the batch that has not begun; may be nil
 
-	writeMu sync.Mutex // orders file writes; separate from mu so that readers never wait for fsync
+	writeMu sync.Mutex // orders the batches; separate from mu so that readers never wait for fsync
 }
 
 func (s *store) path(d digest.Digest) string {
@@ -111,26 +117,98 @@ func (s *store) isUnsaved(d digest.Digest) bool {
 	return ok
 }
 
-// flush writes the unsaved record of d to its file.
+// flushBatch is a group commit: the records of all callers that arrive while the previous batch is written.
+// Their files are synced concurrently, and share one sync of the directory.
+type flushBatch struct {
+	writes map[digest.Digest]*recordWrite // guarded by store.mu until the batch begins
+	done   chan struct{}
+}
+
+// recordWrite is the write of one record's file. Its fields are valid once its batch is done.
+type recordWrite struct {
+	repos []string // nil if an earlier batch has saved the record
+	err   error
+}
+
+// flush makes the unsaved record of d durable.
 func (s *store) flush(d digest.Digest) error {
+	batch, isFirst := s.joinBatch(d)
+	if isFirst {
+		s.runBatch(batch)
+	}
+	<-batch.done
+	return batch.writes[d].err
+}
+
+// joinBatch adds d to the batch that has not begun. The caller that creates the batch must run it.
+func (s *store) joinBatch(d digest.Digest) (batch *flushBatch, isFirst bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	isFirst = s.nextBatch == nil
+	if isFirst {
+		s.nextBatch = &flushBatch{writes: map[digest.Digest]*recordWrite{}, done: make(chan struct{})}
+	}
+	s.nextBatch.writes[d] = &recordWrite{}
+	return s.nextBatch, isFirst
+}
+
+// runBatch waits for the previous batch, and then saves the latest state of the batch's records.
+func (s *store) runBatch(batch *flushBatch) {
+	defer close(batch.done)
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
-	repos, ok := s.unsaved.Get(d)
-	if !ok {
-		return nil // a concurrent flush has written it
+
+	s.mu.Lock()
+	s.nextBatch = nil
+	s.mu.Unlock()
+
+	dirErr := s.writeFiles(batch)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for d, w := range batch.writes {
+		if w.err == nil {
+			w.err = dirErr
+		}
+		if latest, _ := s.unsaved.Get(d); w.err == nil && slices.Equal(latest, w.repos) {
+			s.unsaved.Remove(d)
+		}
 	}
+}
+
+// writeFiles writes the batch's records, and notes the result of each. It returns an error of the directory.
+func (s *store) writeFiles(batch *flushBatch) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
-	if err := durable.WriteFile(s.path(d), []byte(strings.Join(repos, "\n")+"\n")); err != nil {
+
+	var writing errgroup.Group
+	writing.SetLimit(maxConcurrentWrites)
+	for d, w := range batch.writes {
+		if w.repos, _ = s.unsaved.Get(d); w.repos == nil {
+			continue
+		}
+		writing.Go(func() error {
+			w.err = replaceFile(s.path(d), strings.Join(w.repos, "\n")+"\n")
+			return nil
+		})
+	}
+	_ = writing.Wait() // the goroutines return no errors
+
+	return durable.SyncFolder(s.dir)
+}
+
+// replaceFile atomically replaces the file at path. The caller syncs the directory.
+func replaceFile(path, content string) error {
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
+	if err != nil {
 		return err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if latest, _ := s.unsaved.Get(d); slices.Equal(latest, repos) {
-		s.unsaved.Remove(d)
-	}
-	return nil
+	return durable.WriteAndRename(f, path, func(w io.Writer) error {
+		_, err := io.WriteString(w, content)
+		return err
+	})
 }
 
 // claimPrune reports whether a prune is due, and if so starts the next interval.
