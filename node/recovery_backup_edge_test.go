@@ -141,6 +141,9 @@ func TestRestoreRenews(t *testing.T) {
 		if _, err := w.Write(content); err != nil {
 			t.Fatal(err)
 		}
+		if err := w.WriteHeader(&tar.Header{Name: admin.BackupMetadataEntry}); err != nil {
+			t.Fatal(err)
+		}
 		// A day passes between the start of the restore and the moment after it has stored the blob.
 		var before time.Time
 		slow := hookedCatalog{Catalog: n.catalog, logTime: func() time.Time {
@@ -151,7 +154,7 @@ func TestRestoreRenews(t *testing.T) {
 			return before
 		}}
 		if _, err := newArchiver(t, n, slow).Restore(t.Context(), &archive); err == nil || before.IsZero() {
-			t.Fatalf("an archive with one blob and no metadata: %v", err)
+			t.Fatalf("an archive with one blob and empty metadata: %v", err)
 		}
 		if removed, err := n.disk.Remove(d, before); removed || err != nil {
 			t.Errorf("removed %v, %v: it was not marked used", removed, err)

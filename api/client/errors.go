@@ -54,6 +54,14 @@ type HTTPError struct {
 // Error implements error.
 func (e *HTTPError) Error() string { return e.URL + " answered " + e.Status }
 
+// IsOverload reports whether the node, or a proxy before it, has refused a request because it gets too many.
+func IsOverload(err error) bool {
+	if proxy, isFromProxy := errors.AsType[*HTTPError](err); isFromProxy {
+		return proxy.StatusCode == http.StatusTooManyRequests || proxy.StatusCode == http.StatusServiceUnavailable
+	}
+	return StatusCode(err) == http.StatusTooManyRequests
+}
+
 // TokenError means that the operator token could not be made, or may not be sent.
 type TokenError struct{ Err error }
 

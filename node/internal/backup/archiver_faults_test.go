@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -19,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -353,7 +355,7 @@ func TestUnreadableMetadataExcusesNoBlob(t *testing.T) {
 		"unreadable links":     {catalog: unreadableCatalog{linksErr: io.ErrUnexpectedEOF}},
 		"unreadable manifests": {catalog: unreadableCatalog{manifestsErr: io.ErrUnexpectedEOF}},
 	} {
-		row.catalog.testMesh = &testMesh{}
+		row.catalog.testMesh = &testMesh{mu: new(lock.Mutex)}
 		w := archiveWriter{cfg: Config{Catalog: row.catalog}}
 		if got := w.isUnreferenced(t.Context(), digest.FromString("a")); got != row.want {
 			t.Errorf("with %s, the blob counts as deleted: %t, want %t", name, got, row.want)
@@ -391,12 +393,15 @@ func (r delayedReader) Read([]byte) (int, error) {
 type slowRenewals struct {
 	Catalog
 	Blobs
+	mu  sync.Mutex
 	now time.Time
 }
 
 func (m *slowRenewals) LogTime() time.Time { return m.now }
 
 func (m *slowRenewals) Renew(context.Context, digest.Digest) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	m.now = m.now.Add(time.Hour)
 	return nil
 }
@@ -405,9 +410,11 @@ func TestBlobsCountAsUsedSinceTheFirstOfThemWasRenewed(t *testing.T) {
 	began := time.Now()
 	m := &slowRenewals{now: began}
 	a := &Archiver{cfg: Config{Catalog: m, Blobs: m, UnusedTTL: time.Hour}}
-	pending := pendingBlobs{digests: []digest.Digest{"first", "second"}, usedSince: began.Add(-time.Hour)}
+	pending := a.newBlobRestore(t.Context(), false)
+	pending.stored = []digest.Digest{"first", "second"}
+	pending.usedSince = began.Add(-time.Hour)
 
-	err := a.renewPendingBlobsIfDue(t.Context(), &pending)
+	err := cmp.Or(pending.renewIfDue(t.Context()), pending.storing.Wait())
 
 	if !pending.usedSince.Equal(began) || err != nil {
 		t.Errorf("after slow renewals, the blobs count as used since %v, %v; want %v", pending.usedSince, err, began)

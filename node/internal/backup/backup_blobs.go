@@ -2,6 +2,8 @@ package backup
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +17,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -122,27 +125,53 @@ func (w *archiveWriter) writeBlobs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	position := -1
-	for blob, err := range allBlobs(withLastCopies{w.listBlobs(ctx), w.lastCopies}) {
-		progress.SetDigest(ctx, blob.Digest)
-		whyMissing, isUnheld := unheld[blob.Digest]
-		position++
-		switch {
-		case err != nil:
-		case position < len(w.isKnown) && w.isKnown[position]:
-		case blob.Lost, whyMissing == errLostInBucket:
-			w.report.Lost++
-		case whyMissing != nil:
-			err = w.reportMissing(ctx, blob.Digest, whyMissing)
-		case isUnheld:
-		default:
-			err = w.writeBlob(ctx, blob.Digest)
-		}
-		if err != nil {
-			return err
+
+	var listErr error
+	blobsToWrite := func(yield func(metadata.Want) bool) {
+		position := -1
+		for blob, err := range allBlobs(withLastCopies{w.listBlobs(ctx), w.lastCopies}) {
+			progress.SetDigest(ctx, blob.Digest)
+			whyMissing, isUnheld := unheld[blob.Digest]
+			position++
+			switch {
+			case err != nil:
+				listErr = err
+			case position < len(w.isKnown) && w.isKnown[position]:
+			case blob.Lost, whyMissing == errLostInBucket:
+				w.report.Lost++
+			case isUnheld && whyMissing == nil:
+			case !yield(blob):
+				return
+			}
 		}
 	}
-	return nil
+
+	sourceOf := func(blob metadata.Want) bulk.Source {
+		if unheld[blob.Digest] != nil {
+			return bulk.Source{}
+		}
+		return bulk.Source{Size: blob.Size, Open: func(ctx context.Context) (io.ReadCloser, error) {
+			source, _, err := openWithStallTimeout(ctx, w.cfg, blob.Digest)
+			return source, err
+		}}
+	}
+
+	err = bulk.ReadAhead(ctx, blobsToWrite, sourceOf, func(blob metadata.Want, body []byte) error {
+		d := blob.Digest
+		progress.Advance(ctx)
+		switch {
+		case unheld[d] != nil:
+			return w.reportMissing(ctx, d, unheld[d])
+		case body != nil && d.Algorithm().FromBytes(body) == d:
+			return w.writeEntry(blobEntryName(d), int64(len(body)), bytes.NewReader(body))
+		}
+		return w.writeBlob(ctx, d)
+	})
+	return cmp.Or(err, listErr)
+}
+
+func blobEntryName(d digest.Digest) string {
+	return admin.BackupBlobsPrefix + string(d.Algorithm()) + "/" + d.Encoded()
 }
 
 // writeBlob writes the entry of d, or reports d as missing. An entry that fails halfway is padded
@@ -157,7 +186,7 @@ func (w *archiveWriter) writeBlob(ctx context.Context, d digest.Digest) error {
 		return w.reportMissing(ctx, d, err)
 	}
 	defer source.Close()
-	if err := w.tar.WriteHeader(newHeader(admin.BackupBlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), size)); err != nil {
+	if err := w.tar.WriteHeader(newHeader(blobEntryName(d), size)); err != nil {
 		return err
 	}
 	verifier := d.Verifier() // a restore would refuse the whole backup for one damaged blob

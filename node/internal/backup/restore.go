@@ -3,6 +3,7 @@ package backup
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,12 +12,14 @@ import (
 	"os"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -76,59 +79,143 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 	if oci.IsDryRun(ctx) { // reading the archive would store its blobs
 		return restored, nil
 	}
-	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
+
+	blobs := a.newBlobRestore(ctx, isBestEffort)
+	err := a.restoreEntries(ctx, r, blobs, &restored)
+
+	// A blob that has failed precedes the entry at which the reading has stopped.
+	if err := cmp.Or(blobs.storing.Wait(), err); err != nil {
+		return nil, err
+	}
+	return restored, nil
+}
+
+// restoreEntries passes the blobs of an archive to blobs, and restores its metadata once they are all stored.
+func (a *Archiver) restoreEntries(ctx context.Context, r io.Reader, blobs *blobRestore, restored *admin.Restored) error {
 	load := a.cfg.Catalog.Restore
 	isTakeOver := false
 	for archive := tar.NewReader(r); ; {
 		header, err := archive.Next()
 		switch {
 		case err == io.EOF:
-			return nil, oci.ErrUnsupported.Because("the archive has no metadata: it is not a backup, or it is incomplete")
+			return oci.ErrUnsupported.Because("the archive has no metadata: it is not a backup, or it is incomplete")
 		case err != nil:
-			return nil, errNotArchive.Wrap(err)
-		case header.Name == admin.BackupIncompleteEntry && !isBestEffort:
-			return nil, oci.ErrUnsupported.Because("the backup is incomplete, because some blobs could not be read when it was made: restore the rest with --allow-incomplete")
+			return errNotArchive.Wrap(err)
+		case header.Name == admin.BackupIncompleteEntry && !blobs.isBestEffort:
+			return oci.ErrUnsupported.Because("the backup is incomplete, because some blobs could not be read when it was made: restore the rest with --allow-incomplete")
 		case header.Name == admin.BackupMetadataEntry, header.Name == admin.BackupIncompleteEntry:
-			if err := a.renewPendingBlobsIfDue(ctx, &pending); err != nil {
-				return nil, err
+			if *restored, err = blobs.finish(ctx); err != nil {
+				return err
 			}
-			if restored.Blobs == 0 && !isBestEffort && !isTakeOver {
+			if restored.Blobs == 0 && !blobs.isBestEffort && !isTakeOver {
 				load = a.requireHeldBlobs(load, header.Size)
 			}
 			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
 			entry := &lastEntryReader{archive: archive, source: r, remaining: header.Size}
-			if err := a.restoreMetadata(ctx, load, entry, pending.usedSince, &restored); err != nil {
-				return nil, err
-			}
-			return restored, nil
+			return a.restoreMetadata(ctx, load, entry, blobs.usedSince, restored)
 		case header.Name == admin.BackupTakeOverEntry:
 			isTakeOver = true
 			if load, err = a.readTakeOver(archive); err != nil {
-				return nil, err
+				return err
 			}
 		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
 			d, err := oci.ParseDigest(path.Base(path.Dir(header.Name)) + ":" + path.Base(header.Name))
 			if err != nil {
-				return nil, err
+				return err
 			}
-			switch err := a.cfg.Blobs.Put(ctx, d, header.Size, archive); {
-			case errors.Is(err, oci.ErrDigestInvalid) && isBestEffort:
-				a.cfg.Log.Warn("a blob of the backup is damaged, and is not restored", "digest", d)
-				restored.Damaged++
-				continue
-			case errors.Is(err, oci.ErrDigestInvalid):
-				return nil, oci.ErrDigestInvalid.Because("the blob %s of the backup is damaged: restore the rest with --allow-incomplete", d).Wrap(err)
-			case err != nil:
-				return nil, fmt.Errorf("restore %s: %w", d, err)
+			if err := blobs.start(ctx, d, header.Size, archive); err != nil {
+				return err
 			}
-			pending.digests = append(pending.digests, d)
-			if err := a.renewPendingBlobsIfDue(ctx, &pending); err != nil {
-				return nil, err
-			}
-			restored.Blobs++
-			restored.Bytes += header.Size
 		}
 	}
+}
+
+// blobRestore stores the blobs of one archive, many at once, and keeps them until the metadata references them.
+type blobRestore struct {
+	cfg          Config
+	isBestEffort bool
+	storing      *bulk.Group
+	usedSince    time.Time // log time, which garbage collection uses; every blob was marked as used after it
+
+	mu     sync.Mutex // guards the fields below while blobs are being stored
+	stored []digest.Digest
+	counts admin.Restored
+}
+
+func (a *Archiver) newBlobRestore(ctx context.Context, isBestEffort bool) *blobRestore {
+	return &blobRestore{
+		cfg:          a.cfg,
+		isBestEffort: isBestEffort,
+		storing:      bulk.NewJobBudget().NewGroup(ctx),
+		usedSince:    a.cfg.Catalog.LogTime(),
+	}
+}
+
+// start reads the blob d from content, and stores it in the background.
+func (b *blobRestore) start(ctx context.Context, d digest.Digest, size int64, content io.Reader) error {
+	err := b.storing.Store(content, size, func(ctx context.Context, content io.Reader) error {
+		return b.store(ctx, d, size, content)
+	})
+	if err != nil {
+		return errNotArchive.Wrap(err) // restoreArchive reports a failed store instead
+	}
+	return b.renewIfDue(ctx)
+}
+
+func (b *blobRestore) store(ctx context.Context, d digest.Digest, size int64, content io.Reader) error {
+	err := b.cfg.Blobs.Put(ctx, d, size, content)
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case errors.Is(err, oci.ErrDigestInvalid) && b.isBestEffort:
+		b.cfg.Log.Warn("a blob of the backup is damaged, and is not restored", "digest", d)
+		b.counts.Damaged++
+		return nil
+	case errors.Is(err, oci.ErrDigestInvalid):
+		return oci.ErrDigestInvalid.
+			Because("the blob %s of the backup is damaged: restore the rest with --allow-incomplete", d).Wrap(err)
+	case err != nil:
+		return fmt.Errorf("restore %s: %w", d, err)
+	}
+
+	b.stored = append(b.stored, d)
+	b.counts.Blobs++
+	b.counts.Bytes += size
+	return nil
+}
+
+// finish returns once all blobs are durable, and counts them.
+func (b *blobRestore) finish(ctx context.Context) (admin.Restored, error) {
+	if err := b.storing.Flush(); err != nil {
+		return admin.Restored{}, err
+	}
+	return b.counts, b.renewIfDue(ctx)
+}
+
+// renewIfDue marks the stored blobs as used again, so that garbage collection keeps them however long the restore takes.
+func (b *blobRestore) renewIfDue(ctx context.Context) error {
+	now := b.cfg.Catalog.LogTime()
+	if now.Sub(b.usedSince) < b.cfg.UnusedTTL/4 {
+		return nil
+	}
+
+	// A blob that still waits for its copies may have been marked before now.
+	if err := b.storing.Flush(); err != nil {
+		return err
+	}
+	err := bulk.Each(ctx, bulk.NewJobBudget(), b.stored, nil, func(ctx context.Context, d digest.Digest) error {
+		if err := b.cfg.Blobs.Renew(ctx, d); err != nil {
+			return fmt.Errorf("renew %s: %w", d, err)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	b.usedSince = now
+	return nil
 }
 
 // metadataLoader is Catalog.Restore, or stands in for it.
@@ -181,28 +268,6 @@ func (a *Archiver) restoreMetadata(ctx context.Context, load metadataLoader, ent
 		warnings = append(warnings, a.cfg.AfterRestore(ctx)...)
 	}
 	restored.Warning = strings.Join(warnings, "\n")
-	return nil
-}
-
-// pendingBlobs lists the blobs that a restore has stored and no metadata references yet.
-type pendingBlobs struct {
-	digests   []digest.Digest
-	usedSince time.Time // log time, which garbage collection uses; every blob was marked as used after it
-}
-
-// renewPendingBlobsIfDue marks the pending blobs as used again, so that garbage collection keeps them however
-// long the restore takes.
-func (a *Archiver) renewPendingBlobsIfDue(ctx context.Context, pending *pendingBlobs) error {
-	now := a.cfg.Catalog.LogTime()
-	if now.Sub(pending.usedSince) < a.cfg.UnusedTTL/4 {
-		return nil
-	}
-	for _, d := range pending.digests {
-		if err := a.cfg.Blobs.Renew(ctx, d); err != nil {
-			return fmt.Errorf("renew %s: %w", d, err)
-		}
-	}
-	pending.usedSince = now
 	return nil
 }
 

@@ -104,15 +104,22 @@ func (r *importRun) findImagesWithBases(ctx context.Context) (found []sitelist.I
 	return found, err
 }
 
-// rebuildBlob stores the blob that a delta yields, if it matches the digest in the header.
-func (r *importRun) rebuildBlob(ctx context.Context, delta format.Delta, content io.Reader) error {
+// rebuild starts to store the blob that a delta yields, if it matches the digest in the header.
+func (b blobImport) rebuild(ctx context.Context, delta format.Delta, content io.Reader) error {
+	// A base that this bundle supplies may still be on its way.
+	if slices.ContainsFunc(delta.Bases, func(base digest.Digest) bool { return b.plan.reposOf[base] != nil }) {
+		if err := b.storing.Flush(); err != nil {
+			return err
+		}
+	}
+
 	beginDeltaStep(ctx, "rebuilding blobs from deltas", delta.Target)
-	rebuilt, err := r.cfg.Deltas.OpenDelta(ctx, content, delta.Target.Size, delta.Bases)
+	rebuilt, err := b.cfg.Deltas.OpenDelta(ctx, content, delta.Target.Size, delta.Bases)
 	if err != nil {
 		return explainFailedRebuild(delta, err)
 	}
 	defer rebuilt.Close()
-	return r.storeAndLink(ctx, delta.Target, rebuiltBlob{format.NewVerifyingReader(rebuilt, delta.Target), delta})
+	return b.start(delta.Target, rebuiltBlob{format.NewVerifyingReader(rebuilt, delta.Target), delta})
 }
 
 // rebuiltBlob is the content of a delta's target. It gives the decoder's errors a text that the client sees.

@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -76,14 +78,12 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	if err := b.WriteHead(archive); err != nil {
 		return err
 	}
-	for i := 0; i < len(b.Blobs) && !req.OmitBlobs; i++ {
-		progress.BeginWait(ctx, "reading the blobs", progress.MaxWait) // an upstream may be slow to begin
-		if err := source.writeBlob(ctx, b, archive, b.Blobs[i]); err != nil {
+	if !req.OmitBlobs {
+		if err := source.writeBlobs(ctx, b, archive); err != nil {
 			if response, ok := w.(http.ResponseWriter); ok { // the client tells the image from where the archive ends
 				_ = http.NewResponseController(response).Flush() // fails only if the client has gone
 			}
-			blob := b.SuppliedBlobs()[i].Digest
-			return fmt.Errorf("export %s of %s: %w", blob, b.FindImageOf(ctx, blob), err)
+			return err
 		}
 	}
 	return archive.Finish()
@@ -197,6 +197,36 @@ func (e *exportSource) StatBlob(ctx context.Context, repo string, d digest.Diges
 		}
 	}
 	return link.Size, err
+}
+
+// writeBlobs writes the blobs of b in order. It reads ahead those that the mesh stores, since other nodes may hold them.
+func (e *exportSource) writeBlobs(ctx context.Context, b *format.Bundle, w format.Writer) error {
+	const step = "reading the blobs"
+	progress.BeginWait(ctx, step, progress.MaxWait)
+
+	sourceOf := func(blob format.File) bulk.Source {
+		if e.deltas[blob.Digest] != nil || e.unlinkedIn[blob.Digest] != "" {
+			return bulk.Source{}
+		}
+		return bulk.Source{Size: blob.Size, Open: func(ctx context.Context) (io.ReadCloser, error) {
+			content, _, err := e.cfg.Blobs.OpenUncached(ctx, blob.Digest)
+			return content, err
+		}}
+	}
+
+	return bulk.ReadAhead(ctx, slices.Values(b.Blobs), sourceOf, func(blob format.File, body []byte) (err error) {
+		progress.BeginWait(ctx, step, progress.MaxWait) // an upstream may be slow to begin
+		if body != nil && blob.Digest.Algorithm().FromBytes(body) == blob.Digest {
+			err = b.WriteBlob(w, blob, bytes.NewReader(body))
+		} else {
+			err = e.writeBlob(ctx, b, w, blob)
+		}
+		if err != nil {
+			supplied := b.SuppliedBlobs()[slices.Index(b.Blobs, blob)].Digest
+			return fmt.Errorf("export %s of %s: %w", supplied, b.FindImageOf(ctx, supplied), err)
+		}
+		return nil
+	})
 }
 
 func (e *exportSource) writeBlob(ctx context.Context, b *format.Bundle, w format.Writer, blob format.File) error {

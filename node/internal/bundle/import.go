@@ -189,8 +189,9 @@ func (r *importRun) checkKeyTrustedForRepos(ctx context.Context, preview edge.Ap
 	return nil
 }
 
-func (r *importRun) checkKeyStillTrusted(ctx context.Context, repo string) error {
-	patterns, err := r.findAllowedPatterns(ctx, r.bundle.Key)
+// checkKeyStillTrusted implements edge.ApplyOptions.Authorize.
+func (r *importRun) checkKeyStillTrusted(_ context.Context, repo string) error {
+	patterns, err := r.readAllowedPatterns(r.bundle.Key)
 	if err != nil {
 		return err
 	}

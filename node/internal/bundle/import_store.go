@@ -7,13 +7,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -32,7 +36,10 @@ type blobPlan struct {
 func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 	r.plan = blobPlan{reposOf: map[digest.Digest][]string{}, missing: map[sitelist.Name][]digest.Digest{}}
 	isIncluded := map[digest.Digest]bool{}
-	isHeld := map[digest.Digest]bool{}
+	isHeld, err := r.findHeldBlobs(ctx)
+	if err != nil {
+		return err
+	}
 	supplied := r.bundle.SuppliedBlobs()
 	for _, blob := range supplied {
 		isIncluded[blob.Digest] = true
@@ -46,11 +53,6 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 		for i, blob := range slices.Concat(content.Blobs, content.Optional) {
 			d := blob.Digest
 			isRequired := i < len(content.Blobs)
-			if _, isKnown := isHeld[d]; !isKnown {
-				if isHeld[d], err = r.holdsBlob(ctx, d); err != nil {
-					return err
-				}
-			}
 			r.opts.IsBase = r.opts.IsBase && (isIncluded[d] || !isRequired || image.IsBlocked())
 			switch repos := r.plan.reposOf[d]; {
 			case isHeld[d]:
@@ -74,6 +76,31 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 		}
 	}
 	return r.planDeltas(ctx)
+}
+
+// findHeldBlobs returns the answers of holdsBlob for the blobs of r.images.
+func (r *importRun) findHeldBlobs(ctx context.Context) (map[digest.Digest]bool, error) {
+	isHeld := map[digest.Digest]bool{}
+	for _, image := range r.images {
+		content, err := format.CollectContent(ctx, r.bundle, image)
+		if err != nil {
+			return nil, err
+		}
+		for _, blob := range slices.Concat(content.Blobs, content.Optional) {
+			isHeld[blob.Digest] = false
+		}
+	}
+
+	var mu sync.Mutex // guards isHeld
+	blobs := slices.Collect(maps.Keys(isHeld))
+	return isHeld, bulk.Each(ctx, bulk.NewJobBudget(), blobs, nil, func(ctx context.Context, d digest.Digest) error {
+		holds, err := r.holdsBlob(ctx, d)
+
+		mu.Lock()
+		defer mu.Unlock()
+		isHeld[d] = holds
+		return err
+	})
 }
 
 // holdsBlob reports whether any repository links d and a live member has a copy. The applier links such a
@@ -138,31 +165,49 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	return nil
 }
 
+// blobImport stores the blobs of one import, many at once.
+type blobImport struct {
+	*importRun
+	storing *bulk.Group
+	links   bulk.Budget // a blob that many repositories use has as many links
+}
+
+// storeBlobs returns once the needed blobs are durable and linked. Those that precede a damaged one are stored all the
+// same, so that the next import need not repeat them.
 func (r *importRun) storeBlobs(ctx context.Context, archive format.Archive) error {
-	return r.bundle.ReadBlobs(archive, format.BlobHandler{
+	blobs := blobImport{importRun: r, storing: bulk.NewJobBudget().NewGroup(ctx), links: bulk.NewJobBudget()}
+	err := r.bundle.ReadBlobs(archive, format.BlobHandler{
 		Skips: func(d digest.Digest) bool {
 			_, isNeededDelta := r.plan.deltas[d]
 			return !isNeededDelta && r.plan.reposOf[d] == nil
 		},
 		Use: func(file format.File, content io.Reader) error {
 			if delta, ok := r.plan.deltas[file.Digest]; ok {
-				return r.rebuildBlob(ctx, delta, content)
+				return blobs.rebuild(ctx, delta, content)
 			}
-			return r.storeAndLink(ctx, file, content)
+			return blobs.start(file, content)
 		},
+	})
+	return cmp.Or(blobs.storing.Wait(), err)
+}
+
+// start reads a needed blob from content. In the background, it stores the blob, and links it into the repositories that
+// use it.
+func (b blobImport) start(blob format.File, content io.Reader) error {
+	err := b.storing.Store(content, blob.Size, func(ctx context.Context, content io.Reader) error {
+		err := b.storeAndCommit(ctx, blob, content, func(placed time.Time) error { return b.link(ctx, blob, placed) })
+		return annotateBlobError(blob, err)
+	})
+	return annotateBlobError(blob, err)
+}
+
+func (b blobImport) link(ctx context.Context, blob format.File, placed time.Time) error {
+	return bulk.Each(ctx, b.links, b.plan.reposOf[blob.Digest], nil, func(ctx context.Context, repo string) error {
+		return b.cfg.Catalog.LinkBlob(ctx, repo, blob.Digest, blob.Size, placed)
 	})
 }
 
-// storeAndLink stores a needed blob, and links it into the repositories that use it.
-func (r *importRun) storeAndLink(ctx context.Context, blob format.File, content io.Reader) error {
-	err := r.storeAndCommit(ctx, blob, content, func(placed time.Time) error {
-		for _, repo := range r.plan.reposOf[blob.Digest] {
-			if err := r.cfg.Catalog.LinkBlob(ctx, repo, blob.Digest, blob.Size, placed); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+func annotateBlobError(blob format.File, err error) error {
 	if err != nil {
 		return fmt.Errorf("import %s: %w", blob.Digest, err)
 	}
@@ -183,22 +228,81 @@ func (r *importRun) storeManifests(ctx context.Context) error {
 	if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
 		return err
 	}
-	for i, image := range r.images {
-		content, err := format.CollectContent(ctx, r.bundle, image)
+
+	waves, total, err := r.planManifests(ctx)
+	if err != nil {
+		return err
+	}
+
+	var done atomic.Int64
+	budget := bulk.NewJobBudget()
+	sizeOf := func(m *plannedManifest) int64 { return bulk.ManifestShare(m.Size) }
+	for _, wave := range waves {
+		err := bulk.Each(ctx, budget, wave, sizeOf, func(ctx context.Context, m *plannedManifest) error {
+			if err := r.storeManifest(ctx, m.image.Repo, m.Manifest); err != nil {
+				return fmt.Errorf("import %s: %w", m.image, err)
+			}
+			progress.Set(ctx, done.Add(1), total)
+			return nil
+		})
 		if err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// plannedManifest is a manifest that a repository lacks.
+type plannedManifest struct {
+	format.Manifest
+	image sitelist.Name // the first that has the manifest
+}
+
+// planManifests returns the manifests of r.images that are to be stored, and their number. Each is in a later wave than
+// its children and its referrers, so a repository that has the manifest of an image has all its others.
+func (r *importRun) planManifests(ctx context.Context) (waves [][]*plannedManifest, total int64, _ error) {
+	type manifestKey struct {
+		repo   string
+		digest digest.Digest
+	}
+	var all []*plannedManifest
+	planned := map[manifestKey]*plannedManifest{}
+	referrers := map[manifestKey][]*plannedManifest{}
+	for _, image := range r.images {
+		progress.Advance(ctx)
+		content, err := format.CollectContent(ctx, r.bundle, image)
+		if err != nil {
+			return nil, 0, err
+		}
+
 		for _, m := range content.Manifests {
-			progress.Set(ctx, int64(i), int64(len(r.images)))
-			if stored, err := r.cfg.Catalog.ManifestHere(image.Repo, m.Digest); err == nil && !stored.Stale && stored.Body != nil {
+			key := manifestKey{image.Repo, m.Digest}
+			if planned[key] != nil || r.hasManifest(image.Repo, m.Digest) {
 				continue
 			}
-			if err := r.storeManifest(ctx, image.Repo, m); err != nil {
-				return fmt.Errorf("import %s: %w", image.Name(), err)
+
+			planned[key] = &plannedManifest{Manifest: m, image: image.Name()}
+			all = append(all, planned[key])
+			if m.Subject != nil {
+				subject := manifestKey{image.Repo, m.Subject.Digest}
+				referrers[subject] = append(referrers[subject], planned[key])
 			}
 		}
 	}
-	return nil
+
+	waves = bulk.Waves(all, func(m *plannedManifest) []*plannedManifest {
+		needs := slices.Clone(referrers[manifestKey{m.image.Repo, m.Digest}])
+		for _, child := range m.Children {
+			needs = append(needs, planned[manifestKey{m.image.Repo, child.Digest}])
+		}
+		return needs
+	})
+	return waves, int64(len(all)), nil
+}
+
+func (r *importRun) hasManifest(repo string, d digest.Digest) bool {
+	stored, err := r.cfg.Catalog.ManifestHere(repo, d)
+	return err == nil && !stored.Stale && stored.Body != nil
 }
 
 // storeManifest stores m without requiring its blobs to exist. The applier sets a tag only after it has

@@ -215,13 +215,21 @@ func (s *Service) TrustedKeys(ctx context.Context) (admin.TrustedKeys, error) {
 
 // findAllowedPatterns returns the patterns for which key is trusted, or ErrDenied.
 func (s *Service) findAllowedPatterns(ctx context.Context, key format.PublicKey) ([]string, error) {
-	trusted, err := s.TrustedKeys(ctx)
+	if err := s.cfg.Settings.Sync(ctx); err != nil {
+		return nil, err
+	}
+	return s.readAllowedPatterns(key)
+}
+
+// readAllowedPatterns is findAllowedPatterns for a node that has just caught up with the leader.
+func (s *Service) readAllowedPatterns(key format.PublicKey) ([]string, error) {
+	rows, err := s.trustedKeys().Rows(s.cfg.Settings)
 	if err != nil {
 		return nil, err
 	}
-	for _, k := range trusted.Keys {
-		if k.Key == key.String() {
-			return k.Allow, nil
+	for _, row := range rows {
+		if row.Value.Public == key.String() {
+			return row.Value.Allow, nil
 		}
 	}
 	return nil, oci.ErrDenied.Because("the bundle is signed with the key %s, which this mesh does not trust: run flotilla bundle key at the centre, and flotilla bundle trust here", key.ID())

@@ -106,6 +106,7 @@ type ApplyOptions struct {
 	// one-way link, all later bundles assume the blobs of the last full one.
 	IsBase bool
 	// Authorize, if set, is asked just before a tag of repo switches, which can be long after Apply began.
+	// The node has then just caught up with the leader.
 	Authorize func(ctx context.Context, repo string) error
 }
 

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 )
 
 // bucketStore is a Store in an S3 bucket. It needs listings that show each finished write, but no conditional
@@ -23,7 +25,7 @@ type bucketStore struct {
 	prefix string // "", or ends with a slash
 	warn   func(text string)
 	retry  *retryRule
-	budget transferBudget
+	budget bulk.Budget
 
 	encryption   Encryption // only for requests that begin an object; Amazon refuses its headers on all others
 	warnings     bucketWarnings
@@ -39,7 +41,7 @@ func (s *bucketStore) String() string {
 	return strings.TrimSuffix(bucketScheme+s.bucket+"/"+s.prefix, "/")
 }
 
-func (s *bucketStore) transfers() transferBudget { return s.budget }
+func (s *bucketStore) transfers() bulk.Budget { return s.budget }
 
 func (s *bucketStore) messageTerms() messageTerms { return s.wording }
 

@@ -102,7 +102,7 @@ func TestNodesOutlastAnOutageOfTheBucket(t *testing.T) {
 		plans, _, err := PlanRepositories(ctx, inUse, snapshot, must(NewSelection([]string{"app"}, nil)), false)
 		must(0, err)
 		breaksDownloads.Store(true)
-		must(0, plans[0].Apply(ctx, func(int) {}))
+		must(0, ApplyPlans(ctx, plans[:1], func(int) {}))
 
 		empty := startMesh(t, "empty", 2)
 		must(0, SendSteadily(ctx, snapshot.WriteArchive, func(stream io.Reader) error {

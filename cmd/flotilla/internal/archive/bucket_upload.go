@@ -57,7 +57,7 @@ func (s *bucketStore) put(ctx context.Context, name string, size int64, content 
 	return s.publish(ctx, name, func(ctx context.Context) error { return s.putObject(ctx, name, body) })
 }
 
-// readBody returns size bytes of content. It does not copy those of a buffer, which a transferBudget counts only once.
+// readBody returns size bytes of content. It does not copy those of a buffer, which the budget counts only once.
 func readBody(content io.Reader, size int64) ([]byte, error) {
 	if buffer, isBuffer := content.(*bytes.Buffer); isBuffer && int64(buffer.Len()) == size {
 		return buffer.Bytes(), nil
@@ -106,18 +106,18 @@ func (s *bucketStore) putInParts(ctx context.Context, name string, size int64, c
 	upload := s.unfinished
 	partSize := max(minPartSize, (size+maxParts-1)/maxParts)
 	count := 0
-	group := s.budget.newGroup(ctx)
+	group := s.budget.NewGroup(ctx)
 	for remaining := size; remaining > 0; remaining -= partSize {
 		count++
 		number := count
-		err := group.readAndStart(content, min(remaining, partSize), func(ctx context.Context, body []byte) error {
+		err := group.ReadAndStart(content, min(remaining, partSize), func(ctx context.Context, body []byte) error {
 			return s.putPart(ctx, upload, number, body)
 		})
 		if err != nil {
-			return cmp.Or(group.wait(), err)
+			return cmp.Or(group.Wait(), err)
 		}
 	}
-	if err := group.wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return err
 	}
 	if err := s.publish(ctx, name, func(ctx context.Context) error { return s.completeUpload(ctx, upload, count, size) }); err != nil {

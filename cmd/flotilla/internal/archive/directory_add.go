@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -137,12 +138,12 @@ func (w *snapshotWriter) formatKnownBlobs() io.Reader {
 
 // receive lets the uploads finish also if the stream breaks, so that the next attempt need not repeat them.
 func (w *snapshotWriter) receive(ctx context.Context, stream io.Reader) (received Summary, err error) {
-	uploads := w.store.transfers().newGroup(ctx)
+	uploads := w.store.transfers().NewGroup(ctx)
 	err = received.readEntries(stream, func(blob digest.Digest, size int64, content io.Reader) error {
 		if blob != "" {
 			return w.receiveBlob(uploads, blob, size, content)
 		}
-		if err := uploads.wait(); err != nil {
+		if err := uploads.Wait(); err != nil {
 			return err
 		}
 		if err := w.lock.sync(ctx); err != nil { // a later holder of the lock may have chosen the same name
@@ -150,19 +151,19 @@ func (w *snapshotWriter) receive(ctx context.Context, stream io.Reader) (receive
 		}
 		return w.store.put(ctx, snapshotFileName(w.added.Snapshot, metadataFile), size, content)
 	})
-	return received, cmp.Or(uploads.wait(), err)
+	return received, cmp.Or(uploads.Wait(), err)
 }
 
 // receiveBlob verifies a blob as it reads it. A small one is then stored in the background.
-func (w *snapshotWriter) receiveBlob(uploads *transferGroup, blob digest.Digest, size int64, content io.Reader) error {
+func (w *snapshotWriter) receiveBlob(uploads *bulk.Group, blob digest.Digest, size int64, content io.Reader) error {
 	content, err := newVerifyingReader(content, blob, size)
 	if err != nil {
 		return err
 	}
 	if size > maxBufferedSize {
-		return w.putBlob(uploads.ctx, blob, size, content)
+		return w.putBlob(uploads.Context(), blob, size, content)
 	}
-	return uploads.readAndStart(content, size, func(ctx context.Context, body []byte) error {
+	return uploads.ReadAndStart(content, size, func(ctx context.Context, body []byte) error {
 		return w.putBlob(ctx, blob, size, bytes.NewBuffer(body))
 	})
 }

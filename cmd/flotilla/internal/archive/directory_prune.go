@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 )
 
 // Pruned counts what Directory.Prune has deleted.
@@ -85,7 +87,8 @@ func (d *Directory) pruneSnapshots(ctx context.Context, keep int, pruned *Pruned
 // deleteBlobs deletes several at once, and adds them to pruned.
 func (d *Directory) deleteBlobs(ctx context.Context, blobs blobSizes, pruned *Pruned) error {
 	var mu sync.Mutex // guards pruned
-	return d.store.transfers().forDeletions().transferEach(ctx, slices.Collect(maps.Keys(blobs)), nil, func(ctx context.Context, blob digest.Digest) error {
+	budget := budgetForDeletions(d.store.transfers())
+	return bulk.Each(ctx, budget, slices.Collect(maps.Keys(blobs)), nil, func(ctx context.Context, blob digest.Digest) error {
 		if err := d.store.delete(ctx, blobName(blob)); err != nil {
 			return err
 		}
@@ -170,7 +173,7 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 // verifyBlobs calls onRead for one blob at a time, with the result of verifyBlob. An error of onRead ends the reading.
 func verifyBlobs(ctx context.Context, store Store, blobs []digest.Digest, onRead func(digest.Digest, error) error) error {
 	var mu sync.Mutex // guards the calls of onRead
-	return store.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, blob digest.Digest) error {
+	return bulk.Each(ctx, store.transfers(), blobs, nil, func(ctx context.Context, blob digest.Digest) error {
 		err := verifyBlob(ctx, store, blob)
 		if errors.Is(err, errDamaged) { // it may be the last copy, and damaged only in transit
 			err = verifyBlob(ctx, store, blob)

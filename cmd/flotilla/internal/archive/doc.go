@@ -9,7 +9,7 @@
 //	store_disk.go        the Store on a file system
 //	store_archived.go    which objects are in an archive storage class
 //	terms.go             the words in which messages differ for backups, saves and nodes
-//	transfers.go         several transfers at once, in bounded memory
+//	transfers.go         how many transfers a store runs at once, and their memory
 //	steady.go            keeps a request to a node alive while its source pauses
 //	bucket.go            the Store in an S3 bucket: listing, reading and deleting
 //	bucket_retry.go      which requests to a bucket are repeated, and for how long

@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 )
 
 // Source is a backup whose parts can be read in any order. File and Snapshot implement it.
@@ -18,14 +20,14 @@ type Source interface {
 	// StatBlob reports whether OpenBlob would find d, and its size.
 	StatBlob(d digest.Digest) (size int64, exists bool)
 	// transfers limits how many blobs are read at once.
-	transfers() transferBudget
+	transfers() bulk.Budget
 }
 
 // File is an archive in a file.
 type File struct {
 	Summary Summary // from the headers and the report; damaged blobs are not detected
 	file    *os.File
-	budget  transferBudget
+	budget  bulk.Budget
 	entries map[digest.Digest]fileRange // the metadata is under ""
 }
 
@@ -51,7 +53,7 @@ func OpenFile(f *os.File) (_ *File, err error) {
 	return a, nil
 }
 
-func (a *File) transfers() transferBudget { return a.budget }
+func (a *File) transfers() bulk.Budget { return a.budget }
 
 // OpenMetadata implements Source.
 func (a *File) OpenMetadata(ctx context.Context) (io.ReadCloser, error) { return a.OpenBlob(ctx, "") }

@@ -7,11 +7,13 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -47,7 +49,7 @@ type TagRestore struct {
 	Current digest.Digest `json:"current,omitempty"` // the tag's manifest in the mesh, before the restore
 }
 
-// RepositoryRestore is the preview of a repository's restore and, after Apply, its result.
+// RepositoryRestore is the preview of a repository's restore and, after ApplyPlans, its result.
 type RepositoryRestore struct {
 	Repository string       `json:"repository"`
 	Tags       []TagRestore `json:"tags"`
@@ -57,17 +59,18 @@ type RepositoryRestore struct {
 	// NotInBackup counts the blobs that can be restored only if the mesh still has them.
 	NotInBackup int `json:"notInBackup,omitempty"`
 	Gaps            // the images that have these blobs
-	// Failed lists the blobs and manifests that Apply could not restore. It leaves out the manifests
+	// Failed lists the blobs and manifests that ApplyPlans could not restore. It leaves out the manifests
 	// that failed only because they reference one of these.
 	Failed []admin.MissingBlob `json:"failed,omitempty"`
 
-	mesh       Mesh
-	source     Source
-	backup     state.BackupRepository
-	stacks     map[string][]string     // the earlier images of tags, in parts; see admin.RestoredTagStack
-	isInMesh   map[string]bool         // the tags that the mesh had when the plan was made
-	isRestored map[digest.Digest]bool  // outcome for each blob and manifest that Apply has tried
-	blobErrors map[digest.Digest]error // of each blob that restoreBlobs has tried: nil, or an unrestorableError
+	mesh     Mesh
+	source   Source
+	backup   state.BackupRepository
+	stacks   map[string][]string // the earlier images of tags, in parts; see admin.RestoredTagStack
+	isInMesh map[string]bool     // the tags that the mesh had when the plan was made
+
+	mu         sync.Mutex             // guards Failed and isRestored while ApplyPlans writes them
+	isRestored map[digest.Digest]bool // outcome for each blob and manifest that ApplyPlans has tried
 }
 
 // PlanRepositories compares the selected part of a backup with the mesh, and changes nothing. With overwrite,
@@ -79,14 +82,33 @@ func PlanRepositories(ctx context.Context, mesh Mesh, source Source, selection S
 	if err != nil {
 		return nil, nil, err
 	}
+
+	type outcome struct {
+		repo    string
+		plan    *RepositoryRestore
+		refusal error
+	}
+	var outcomes []*outcome
 	for _, repo := range slices.Sorted(maps.Keys(repos)) {
-		switch plan, err := planRepository(ctx, mesh, source, repo, repos[repo], overwrite); {
-		case err == nil:
-			plans = append(plans, plan)
-		case client.StatusCode(err) == http.StatusForbidden && !slices.Contains(selection.repos, repo):
-			refused = append(refused, err)
-		default:
-			return nil, nil, err
+		outcomes = append(outcomes, &outcome{repo: repo})
+	}
+	err = bulk.Send(ctx, bulk.NewSender(client.IsOverload), outcomes, nil, func(ctx context.Context, o *outcome) (err error) {
+		o.plan, err = planRepository(ctx, mesh, source, o.repo, repos[o.repo], overwrite)
+		if client.StatusCode(err) == http.StatusForbidden && !slices.Contains(selection.repos, o.repo) {
+			o.refusal = err
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for _, o := range outcomes {
+		if o.refusal != nil {
+			refused = append(refused, o.refusal)
+		} else {
+			plans = append(plans, o.plan)
 		}
 	}
 	if len(plans) == 0 && len(refused) > 0 {
@@ -123,7 +145,6 @@ func planRepository(ctx context.Context, mesh Mesh, source Source, repo string, 
 	r := &RepositoryRestore{
 		Repository: repo, Tags: planTags(backup.Tags, existing, overwrite), Manifests: len(backup.Manifests), Blobs: len(backup.Blobs),
 		mesh: mesh, source: source, backup: backup, isInMesh: map[string]bool{}, isRestored: map[digest.Digest]bool{},
-		blobErrors: map[digest.Digest]error{},
 	}
 	for _, tag := range existing {
 		r.isInMesh[tag.Tag] = true

@@ -18,54 +18,178 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Apply restores the repository in the order of a push: each manifest after what it references,
+// partsPerBatch is about how many blobs and manifests are restored before their tags. Small repositories share a batch,
+// and so their round trips.
+const partsPerBatch = 4096
+
+// ApplyPlans restores repositories in the order of a push: each manifest after what it references,
 // and the tags last. So a tag never names an incomplete image, and it has its signatures. Content
-// that cannot be restored goes into Failed, and its tags get TagSkip. After an error, a new plan
-// completes the restore. onProgress receives the number of blobs and manifests that are done.
-func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)) error {
-	contents := slices.Concat(slices.Sorted(maps.Keys(r.backup.Manifests)), slices.Sorted(maps.Keys(r.backup.Blobs)))
-	for batch := range slices.Chunk(contents, bucketTransfers) {
-		if err := r.restoreBlobs(ctx, batch); err != nil {
+// that cannot be restored goes into Failed, and its tags get TagSkip. After an error, new plans
+// complete the restore. onProgress receives the number of blobs and manifests that are done, in one call at a time.
+func ApplyPlans(ctx context.Context, plans []*RepositoryRestore, onProgress func(done int)) error {
+	run := &restoreRun{sender: bulk.NewSender(client.IsOverload), onProgress: onProgress}
+	for len(plans) > 0 {
+		count := 0
+		for parts := 0; count < len(plans) && parts < partsPerBatch; count++ {
+			parts += plans[count].Blobs + plans[count].Manifests
+		}
+
+		if err := run.applyBatch(ctx, plans[:count]); err != nil {
 			return err
 		}
-		for _, d := range batch {
-			if err := r.restoreContent(ctx, d); err != nil {
-				return err
-			}
-			onProgress(len(r.isRestored))
-		}
+		plans = plans[count:]
 	}
-	for _, isAttachment := range []bool{true, false} {
-		for _, tag := range r.listTagsOldestFirst() {
-			if isAttachment != (oci.SubjectOfTag(tag.Tag, tag.Digest) != "") {
-				continue
-			}
-			if err := r.restoreTag(ctx, tag); err != nil {
-				return fmt.Errorf("restore the tag %s: %w", tag.Tag, err)
-			}
-		}
-	}
-	return r.restoreTagStacks(ctx)
+	return nil
 }
 
-// restoreTagStacks tells the tags their earlier images.
-func (r *RepositoryRestore) restoreTagStacks(ctx context.Context) error {
-	for _, tag := range r.Tags {
-		for _, part := range r.stacks[tag.Tag] {
-			err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag.Tag, Stack: part})
-			if err != nil {
-				return fmt.Errorf("restore the earlier images of the tag %s: %w", tag.Tag, err)
+// restoreRun is one call of ApplyPlans.
+type restoreRun struct {
+	sender *bulk.Sender
+
+	mu         sync.Mutex // guards done, and the calls of onProgress
+	done       int
+	onProgress func(done int)
+}
+
+// part is a blob or a manifest of a repository.
+type part struct {
+	plan   *RepositoryRestore
+	digest digest.Digest
+}
+
+func (run *restoreRun) applyBatch(ctx context.Context, plans []*RepositoryRestore) error {
+	// A blob that several repositories share is uploaded for the first, and is then in the mesh for the others.
+	var blobs, sharedBlobs, manifests []part
+	isListed := map[digest.Digest]bool{}
+	for _, plan := range plans {
+		for _, d := range slices.Sorted(maps.Keys(plan.backup.Blobs)) {
+			if isListed[d] {
+				sharedBlobs = append(sharedBlobs, part{plan, d})
+			} else {
+				blobs = append(blobs, part{plan, d})
 			}
+			if len(plans) > 1 {
+				isListed[d] = true
+			}
+		}
+		for _, d := range slices.Sorted(maps.Keys(plan.backup.Manifests)) {
+			manifests = append(manifests, part{plan, d})
+		}
+	}
+
+	for _, list := range [][]part{blobs, sharedBlobs} {
+		for chunk := range slices.Chunk(list, partsPerBatch) {
+			if err := run.restoreBlobs(ctx, chunk); err != nil {
+				return err
+			}
+		}
+	}
+	if err := run.restoreManifests(ctx, manifests); err != nil {
+		return err
+	}
+	if err := run.restoreTags(ctx, plans); err != nil {
+		return err
+	}
+
+	for _, plan := range plans {
+		slices.SortStableFunc(plan.Failed, func(a, b admin.MissingBlob) int { return cmp.Compare(a.Digest, b.Digest) })
+	}
+	return nil
+}
+
+// finish records the outcome of p. It returns err if that must end the restore.
+func (run *restoreRun) finish(p part, err error) error {
+	switch {
+	case errors.As(err, new(unrestorableError)):
+		p.plan.addFailure(p.digest, err)
+	case err != nil && !errors.Is(err, errLacksPart):
+		return fmt.Errorf("%s: %w", p.plan.Repository, err)
+	}
+
+	p.plan.mu.Lock()
+	p.plan.isRestored[p.digest] = err == nil
+	p.plan.mu.Unlock()
+
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	run.done++
+	run.onProgress(run.done)
+	return nil
+}
+
+func (r *RepositoryRestore) addFailure(d digest.Digest, reason error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.Failed = append(r.Failed, admin.MissingBlob{Digest: d, Reason: reason.Error()})
+}
+
+// hasFailed is false for a digest that the backup's repository lacks, such as a foreign layer.
+func (r *RepositoryRestore) hasFailed(d digest.Digest) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	isRestored, isTried := r.isRestored[d]
+	return isTried && !isRestored
+}
+
+// plannedTag is a tag of a repository.
+type plannedTag struct {
+	plan *RepositoryRestore
+	*TagRestore
+}
+
+// restoreTags sets the tags of attachments, and then those of images. The newest of each repository goes last, so that its
+// history and its webhooks end as they did.
+func (run *restoreRun) restoreTags(ctx context.Context, plans []*RepositoryRestore) error {
+	var attachments, older, newest []plannedTag
+	for _, plan := range plans {
+		var images []plannedTag
+		for _, tag := range plan.listTagsOldestFirst() {
+			if oci.SubjectOfTag(tag.Tag, tag.Digest) != "" {
+				attachments = append(attachments, plannedTag{plan, tag})
+			} else {
+				images = append(images, plannedTag{plan, tag})
+			}
+		}
+
+		last := max(len(images)-1, 0)
+		older = append(older, images[:last]...)
+		newest = append(newest, images[last:]...)
+	}
+
+	shareOf := func(t plannedTag) int64 { return part{t.plan, t.Digest}.manifestShare() }
+	for _, wave := range [][]plannedTag{attachments, older, newest} {
+		err := bulk.Send(ctx, run.sender, wave, shareOf, func(ctx context.Context, t plannedTag) error {
+			if err := t.plan.restoreTag(ctx, t.TagRestore); err != nil {
+				return fmt.Errorf("%s: restore the tag %s: %w", t.plan.Repository, t.Tag, err)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	return bulk.Send(ctx, run.sender, slices.Concat(attachments, older, newest), nil, func(ctx context.Context, t plannedTag) error {
+		return t.plan.restoreTagStack(ctx, t.Tag)
+	})
+}
+
+// restoreTagStack tells a tag its earlier images.
+func (r *RepositoryRestore) restoreTagStack(ctx context.Context, tag string) error {
+	for _, part := range r.stacks[tag] {
+		err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag, Stack: part})
+		if err != nil {
+			return fmt.Errorf("%s: restore the earlier images of the tag %s: %w", r.Repository, tag, err)
 		}
 	}
 	return nil
 }
 
-// listTagsOldestFirst returns the tags in the order in which they were originally set, so that the
-// history of the mesh has them in that order too.
+// listTagsOldestFirst returns the tags in the order in which they were originally set.
 func (r *RepositoryRestore) listTagsOldestFirst() (tags []*TagRestore) {
 	for i := range r.Tags {
 		tags = append(tags, &r.Tags[i])
@@ -81,76 +205,69 @@ type unrestorableError struct{ error }
 // errLacksPart means that a manifest references content that could not be restored.
 var errLacksPart = errors.New("a part of the image is missing")
 
-// restoreContent restores d once, as a blob, as a manifest or as both, and records the outcome. A
-// digest that the backup's repository lacks, such as a foreign layer, counts as restored. The caller has passed d to
-// restoreBlobs.
-func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest) (err error) {
-	_, isBlob := r.backup.Blobs[d]
-	_, isManifest := r.backup.Manifests[d]
-	if _, isTried := r.isRestored[d]; isTried || (!isBlob && !isManifest) {
-		return nil
-	}
-	r.isRestored[d] = false // ends a cycle, which only a forged backup can have
-	err = r.blobErrors[d]
-	if isManifest && err == nil {
-		err = r.restoreManifest(ctx, d)
-	}
-	switch {
-	case err == nil:
-		r.isRestored[d] = true
-	case errors.As(err, new(unrestorableError)):
-		r.Failed = append(r.Failed, admin.MissingBlob{Digest: d, Reason: err.Error()})
-	case !errors.Is(err, errLacksPart):
-		return err
-	}
-	return nil
+// blobRestore is a blob on its way into a repository.
+type blobRestore struct {
+	part
+	relinkErr error // why the blob must be uploaded
 }
 
-// restoreBlobs restores those of ds that are blobs and have not been tried, several at once, and fills r.blobErrors.
-func (r *RepositoryRestore) restoreBlobs(ctx context.Context, ds []digest.Digest) error {
-	var blobs []digest.Digest
-	for _, d := range ds {
-		_, isBlob := r.backup.Blobs[d]
-		if _, isTried := r.blobErrors[d]; isBlob && !isTried {
-			r.blobErrors[d] = nil
-			blobs = append(blobs, d)
-		}
+// restoreBlobs links the blobs whose bytes the mesh still has, and uploads the others.
+func (run *restoreRun) restoreBlobs(ctx context.Context, parts []part) error {
+	var blobs []*blobRestore
+	for _, p := range parts {
+		blobs = append(blobs, &blobRestore{part: p})
 	}
-	var mu sync.Mutex // guards r.blobErrors
-	return r.source.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, d digest.Digest) error {
-		err := r.restoreBlob(ctx, d)
-		if !errors.As(err, new(unrestorableError)) {
-			return err
+
+	// The node reads and writes a blob that it links again, so it gets few large ones at once.
+	shareOf := func(b *blobRestore) int64 { return min(b.plan.backup.Blobs[b.digest], bulk.MaxHeldSize) }
+	err := bulk.Send(ctx, run.sender, blobs, shareOf, func(ctx context.Context, b *blobRestore) error {
+		b.relinkErr = b.plan.mesh.RelinkBlob(ctx, b.plan.Repository, b.digest)
+		if b.relinkErr == nil || client.IsOverload(b.relinkErr) {
+			return run.finishBlob(b, b.relinkErr)
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		r.blobErrors[d] = err
 		return nil
 	})
-}
+	if err != nil {
+		return err
+	}
 
-// restoreBlob uploads d, unless the mesh still has its bytes.
-func (r *RepositoryRestore) restoreBlob(ctx context.Context, d digest.Digest) error {
-	relinkErr := r.mesh.RelinkBlob(ctx, r.Repository, d)
-	if relinkErr == nil {
+	read := func(ctx context.Context, b *blobRestore, store bulk.StoreFunc) error {
+		size, _ := b.plan.source.StatBlob(b.digest)
+		err := SendSteadily(ctx,
+			func(ctx context.Context, w io.Writer) error { return b.plan.copyBlob(ctx, w, b.digest) },
+			func(content io.Reader) error { return store(content, size) })
+		if err != nil {
+			return run.finishBlob(b, err)
+		}
 		return nil
 	}
-	err := SendSteadily(ctx,
-		func(ctx context.Context, w io.Writer) error { return r.copyBlob(ctx, w, d) },
-		func(content io.Reader) error { return r.mesh.RestoreBlob(ctx, r.Repository, d, content) })
+	upload := func(ctx context.Context, b *blobRestore, content io.Reader) error {
+		return run.finishBlob(b, b.plan.mesh.RestoreBlob(ctx, b.plan.Repository, b.digest, content))
+	}
+	blobs = slices.DeleteFunc(blobs, func(b *blobRestore) bool { return b.relinkErr == nil })
+	return bulk.Upload(ctx, run.sender, parts[0].plan.source.transfers(), blobs, read, upload)
+}
+
+func (run *restoreRun) finishBlob(b *blobRestore, err error) error {
+	return run.finish(b.part, b.explainFailure(err))
+}
+
+// explainFailure returns an unrestorableError if err concerns only this blob.
+func (b *blobRestore) explainFailure(err error) error {
 	if errors.Is(err, errNotInSource) {
-		if status := client.StatusCode(relinkErr); status == http.StatusNotFound {
+		switch client.StatusCode(b.relinkErr) {
+		case http.StatusNotFound:
 			return unrestorableError{errors.New("neither the backup nor the mesh has this blob")}
-		} else if status == http.StatusServiceUnavailable || status == http.StatusBadRequest {
-			return unrestorableError{fmt.Errorf("the backup lacks this blob, and the mesh cannot supply it now: %w", relinkErr)}
+		case http.StatusServiceUnavailable, http.StatusBadRequest:
+			return unrestorableError{fmt.Errorf("the backup lacks this blob, and the mesh cannot supply it now: %w", b.relinkErr)}
 		}
-		err = relinkErr
+		err = b.relinkErr
 	}
 	if refusal := (*client.Error)(nil); errors.As(err, &refusal) && refusal.Code == oci.ErrDigestInvalid.Code {
 		return unrestorableError{errors.New("this blob is damaged in the backup")}
 	}
 	if err != nil {
-		return fmt.Errorf("restore the blob %s: %w", d, err)
+		return fmt.Errorf("restore the blob %s: %w", b.digest, err)
 	}
 	return nil
 }
@@ -170,22 +287,42 @@ func (r *RepositoryRestore) copyBlob(ctx context.Context, w io.Writer, d digest.
 	return err
 }
 
-// restoreManifest stores the manifest d without a tag, after everything that it references.
-func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest) error {
-	if err := r.restoreBlobs(ctx, r.backup.Manifests[d].References); err != nil {
-		return err
+// restoreManifests stores manifests without tags, each after those that it references.
+func (run *restoreRun) restoreManifests(ctx context.Context, manifests []part) error {
+	listReferences := func(p part) (references []part) {
+		for _, d := range p.plan.backup.Manifests[p.digest].References {
+			references = append(references, part{p.plan, d})
+		}
+		return references
 	}
-	lacksPart := false
-	for _, part := range r.backup.Manifests[d].References {
-		if err := r.restoreContent(ctx, part); err != nil {
+
+	for _, wave := range bulk.Waves(manifests, listReferences) {
+		err := bulk.Send(ctx, run.sender, wave, part.manifestShare, func(ctx context.Context, p part) error {
+			return run.finish(p, p.plan.restoreManifest(ctx, p.digest))
+		})
+		if err != nil {
 			return err
 		}
-		isRestored, isTried := r.isRestored[part]
-		lacksPart = lacksPart || (isTried && !isRestored)
 	}
-	if lacksPart {
+	return nil
+}
+
+// manifestShare returns the share of the budget for sending the manifest p.
+func (p part) manifestShare() int64 {
+	if body := p.plan.backup.Manifests[p.digest].Body; body != nil {
+		return bulk.ManifestShare(int64(len(body)))
+	}
+	size, _ := p.plan.source.StatBlob(p.digest)
+	return max(bulk.ManifestShare(size), bulk.MaxHeldSize) // the source gets few reads at once
+}
+
+// restoreManifest stores the manifest d without a tag, unless something that it references has failed.
+func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest) error {
+	// The same digest may have failed as a blob.
+	if r.hasFailed(d) || slices.ContainsFunc(r.backup.Manifests[d].References, r.hasFailed) {
 		return errLacksPart
 	}
+
 	m, err := r.readManifest(ctx, d)
 	if err != nil {
 		return err
@@ -249,7 +386,7 @@ func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) err
 		tag.Action = TagKeep
 		err = nil
 	} else if client.StatusCode(err) == http.StatusForbidden {
-		r.Failed = append(r.Failed, admin.MissingBlob{Digest: tag.Digest, Reason: err.Error()})
+		r.addFailure(tag.Digest, err)
 		tag.Action = TagRefused
 		err = nil
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
@@ -42,7 +43,7 @@ func (r *saveRun) verifyAll(ctx context.Context) error {
 
 	var mu lock.Mutex // guards done, the findings in r, and the calls of OnVerified
 	var done int64
-	return r.store.transfers().transferEach(ctx, all, nil, func(ctx context.Context, d digest.Digest) error {
+	return bulk.Each(ctx, r.store.transfers(), all, nil, func(ctx context.Context, d digest.Digest) error {
 		fault, err := r.findFault(ctx, d)
 		if err != nil {
 			return err

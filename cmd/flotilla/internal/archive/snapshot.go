@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -285,7 +286,7 @@ func (s *Snapshot) StatBlob(d digest.Digest) (size int64, exists bool) {
 	return size, exists
 }
 
-func (s *Snapshot) transfers() transferBudget { return s.store.transfers() }
+func (s *Snapshot) transfers() bulk.Budget { return s.store.transfers() }
 
 // WriteArchive writes the snapshot as an archive that every release restores. The caller decides
 // whether an incomplete snapshot may be used. Small blobs are read several at once, and written as they arrive.
@@ -303,7 +304,7 @@ func (s *Snapshot) writeEntries(ctx context.Context, entries *entryWriter, blobs
 			small = append(small, d)
 		}
 	}
-	err := s.transfers().transferEach(ctx, small, s.stored, func(ctx context.Context, d digest.Digest) error {
+	err := bulk.Each(ctx, s.transfers(), small, s.stored.sizeOf, func(ctx context.Context, d digest.Digest) error {
 		return s.addBufferedBlob(ctx, entries, d)
 	})
 	if err != nil {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 )
 
 // Store holds the files of a backup directory, on a file system or in a bucket. Names are relative to the
@@ -33,7 +35,7 @@ type Store interface {
 	// harmless are the harmless rules of the last call, which still count during an outage.
 	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64, harmless []string) lifecycleFinding
 	// transfers returns the budget that all transfers from and to the store share.
-	transfers() transferBudget
+	transfers() bulk.Budget
 	// messageTerms returns the words for messages about the store.
 	messageTerms() messageTerms
 }

@@ -17,13 +17,14 @@ import (
 	"github.com/gofrs/flock"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // diskStore is a Store on a file system. Each file is written in tempDir, synced, and then renamed.
 type diskStore struct {
 	root   string
-	budget transferBudget
+	budget bulk.Budget
 
 	mu       sync.Mutex      // guards unsynced while a put may run in the background
 	unsynced map[string]bool // paths of the folders whose entries have changed since the last sync
@@ -36,7 +37,7 @@ func NewDiskStore(path string) Store {
 
 func (s *diskStore) String() string { return s.root }
 
-func (s *diskStore) transfers() transferBudget { return s.budget }
+func (s *diskStore) transfers() bulk.Budget { return s.budget }
 
 func (s *diskStore) messageTerms() messageTerms { return newBackupTerms() }
 

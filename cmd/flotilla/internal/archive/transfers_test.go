@@ -88,9 +88,9 @@ func TestTransfersShareOneBudget(t *testing.T) {
 			}
 			must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))
 			far.wantPeak(t, "verify", want)
-			plan := &RepositoryRestore{mesh: emptyMesh{}, source: snapshot, isRestored: map[digest.Digest]bool{}, blobErrors: map[digest.Digest]error{}}
+			plan := &RepositoryRestore{mesh: emptyMesh{}, source: snapshot, isRestored: map[digest.Digest]bool{}}
 			plan.backup.Blobs = snapshot.stored
-			must(0, plan.Apply(t.Context(), func(int) {}))
+			must(0, ApplyPlans(t.Context(), []*RepositoryRestore{plan}, func(int) {}))
 			far.wantPeak(t, "restore of a repository", want)
 		})
 	}

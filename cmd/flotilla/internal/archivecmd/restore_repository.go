@@ -115,10 +115,8 @@ func (o *restoreOptions) restoreRepositories(c *cobra.Command, name string, plan
 			return printTagActions(out, plan.Tags, false)
 		}), cli.ErrNotConfirmed)
 	}
-	for _, plan := range plans {
-		if err := applyWithProgress(c, plan); err != nil {
-			return fmt.Errorf("%s: %w; repeat the command to restore the rest", plan.Repository, err)
-		}
+	if err := applyWithProgress(c, plans); err != nil {
+		return fmt.Errorf("%w; repeat the command to restore the rest", err)
 	}
 	err := o.printPlans(c, plans, func(out io.Writer, result *archive.RepositoryRestore) error {
 		verb := "restored"
@@ -137,13 +135,17 @@ func (o *restoreOptions) restoreRepositories(c *cobra.Command, name string, plan
 	return err
 }
 
-func applyWithProgress(c *cobra.Command, plan *archive.RepositoryRestore) error {
+func applyWithProgress(c *cobra.Command, plans []*archive.RepositoryRestore) error {
+	total := 0
+	for _, plan := range plans {
+		total += plan.Manifests + plan.Blobs
+	}
+
 	bar := progress.On(os.Stderr)
-	total := plan.Manifests + plan.Blobs
 	defer bar.End()
-	return plan.Apply(c.Context(), func(done int) {
+	return archive.ApplyPlans(c.Context(), plans, func(done int) {
 		if bar.Due() {
-			bar.Show(int64(done), int64(total), fmt.Sprintf("%s: %d of %d blobs and manifests", plan.Repository, done, total))
+			bar.Show(int64(done), int64(total), fmt.Sprintf("%d of %d blobs and manifests", done, total))
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"sync"
 
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/node"
@@ -49,6 +50,8 @@ func (r *Remote) newTransport() (*outbound.Transport, error) {
 	transport := r.network.NewTransport(network.Command, tlsConfig)
 	transport.Dialer.AckTimeout = 2 * network.Command.Timeout() // what the pings of HTTP/2 allow
 	transport.ForceAttemptHTTP2 = true
+	transport.MaxIdleConnsPerHost = bulk.MaxTransfers // without HTTP/2, each request of an import has a connection
+	transport.MaxIdleConns = bulk.MaxTransfers
 	transport.DisableKeepAlives = r.transports == nil
 	if !r.IsLocalNode() {
 		transport.Proxy = http.ProxyFromEnvironment

@@ -106,6 +106,7 @@ func TestHaulForContainerdImportsWhole(t *testing.T) {
 	f["index.json"] = indexOf(image)
 	f[haulerIndexFile] = indexOf(image, chart)
 	_, registry, err := push(bytes.NewReader(f.toTar()), Naming{})
+	slices.Sort(registry.tags)
 	if want := []string{"app:v1", "hauler/chart:1.0.0"}; err != nil || !slices.Equal(registry.tags, want) {
 		t.Errorf("got %v and %v, want %v", registry.tags, err, want)
 	}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 // setAttachmentTag sets a tag such as sha256-HEX.sig. All signers of an image share that tag, so moving it can remove a
@@ -17,6 +19,8 @@ func (i *Image) setAttachmentTag(ctx context.Context, registry Registry) error {
 	current, err := registry.FetchManifest(ctx, i.Repo, i.Tag)
 	var warning string
 	switch {
+	case client.IsOverload(err):
+		return fmt.Errorf("%s: %w", i.Name(), err)
 	case err != nil: // an import needs no right to pull
 		warning = fmt.Sprintf("%s could not be read before it was set, so other signatures may have been replaced: %v", i.Name(), err)
 	case current == nil, i.Digest.Algorithm().FromBytes(current) == i.Digest:

@@ -14,6 +14,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -82,12 +83,15 @@ func compress(b []byte) []byte {
 
 // memoryRegistry refuses a manifest whose blobs its repository lacks, as a node does.
 type memoryRegistry struct {
+	mu       sync.Mutex
 	has      map[string]bool // REPO@DIGEST of blobs and manifests
 	tags     []string        // in the order in which they were set
 	uploaded int
 }
 
 func (r *memoryRegistry) ReuseBlob(_ context.Context, repo string, d digest.Digest, from string) (bool, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	key := repo + "@" + d.String()
 	r.has[key] = r.has[key] || r.has[from+"@"+d.String()]
 	return r.has[key], nil
@@ -95,11 +99,15 @@ func (r *memoryRegistry) ReuseBlob(_ context.Context, repo string, d digest.Dige
 
 func (r *memoryRegistry) PushBlob(_ context.Context, repo string, d digest.Digest, content io.Reader) error {
 	_, err := io.Copy(io.Discard, content)
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.has[repo+"@"+d.String()], r.uploaded = err == nil, r.uploaded+1
 	return err
 }
 
 func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	m, err := oci.ParseManifest(mediaType, d, body)
 	if err != nil || mediaType == "" || d != digest.FromBytes(body) || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
 		return errors.Join(errRefused, err)
@@ -193,6 +201,7 @@ func TestLegacyFormat(t *testing.T) {
 	for _, archive := range [][]byte{plain, compress(plain)} {
 		file := &countingFile{Reader: bytes.NewReader(archive)}
 		contents, registry, err := push(file, Naming{})
+		slices.Sort(registry.tags)
 		if want := []string{"nginx:1.27", "pos/till:v1", "web/nginx:stable"}; err != nil || !slices.Equal(registry.tags, want) || !contents.HasNewDigests {
 			t.Fatalf("set %v, want %v: %v", registry.tags, want, err)
 		}
