@@ -115,7 +115,7 @@ func (r *importRun) previewAndCheck(ctx context.Context) (edge.ApplyResult, erro
 	if err != nil {
 		return preview, err
 	}
-	return preview, cmp.Or(r.checkKeyTrustedForRepos(ctx, preview), r.checkSiteName())
+	return preview, cmp.Or(r.checkKeyTrustedForRepos(preview), r.checkSiteName())
 }
 
 // storeContent stores the bundle's blobs, and then its manifests. If the bundle is older than the stored
@@ -157,8 +157,8 @@ func listScopeKey(scope format.Scope) string {
 // checkKeyTrustedForRepos refuses a bundle that would change a repository for which its key is not trusted.
 // It checks the bundle's own images, the images of the list that it replaces, and the tags of earlier lists
 // that are still to be removed.
-func (r *importRun) checkKeyTrustedForRepos(ctx context.Context, preview edge.ApplyResult) error {
-	patterns, err := r.findAllowedPatterns(ctx, r.bundle.Key)
+func (r *importRun) checkKeyTrustedForRepos(preview edge.ApplyResult) error {
+	patterns, err := r.readAllowedPatterns(r.bundle.Key) // the preview has caught up with the leader
 	if err != nil {
 		return err
 	}
