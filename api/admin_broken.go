@@ -15,11 +15,11 @@ import (
 
 // listBrokenImages handles GET /flotilla/v1/broken?repo=PATTERN&after=.
 func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error {
-	matches, err := s.parseRepositoryPattern(r)
+	scope, matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
 		return err
 	}
-	list, err := s.Admin.Broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
+	list, err := s.Admin.Broken.ListBroken(r.Context(), scope, matches, r.URL.Query().Get("after"))
 	if err != nil {
 		return err
 	}

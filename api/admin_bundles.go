@@ -60,7 +60,7 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 // and will keep for the tagged images of the matching repositories, so that a bundle for this mesh can omit
 // them.
 func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
-	matches, err := s.parseRepositoryPattern(r)
+	_, matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -38,8 +39,8 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 	if err != nil {
 		return err
 	}
-	isVisible, err := s.newRepositoryFilter(w, r)
-	if err != nil {
+	var isVisible func(repo string) bool
+	if p.Scope, isVisible, err = s.newRepositoryFilter(w, r); err != nil {
 		return err
 	}
 	repos, err := s.Catalog.Summaries(r.Context(), clampPageSize(p), isVisible)
@@ -70,22 +71,18 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// listTagDetails handles GET /flotilla/v1/tags?repo=&n=&last=. Tags are sorted in byte order.
+// listTagDetails handles GET /flotilla/v1/tags?repo=&n=&last=&sort=&set=&all=.
 func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	repo := mux.Vars(r)["name"]
 	if ref := r.URL.Query().Get("ref"); ref != "" {
 		return s.getImageOutline(w, r, repo, ref)
 	}
-	p, err := parsePageParams(r, oci.CheckTag)
-	if err != nil {
-		return err
-	}
-	tags, err := s.Catalog.TagDetails(r.Context(), repo, clampPageSize(p))
+	tags, counts, err := s.readTagPage(r, repo)
 	if err != nil {
 		return err
 	}
 	warnIfStale(w, tags.Freshness)
-	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
+	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More, Counts: counts}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
 	manifestsRead := 0
 	reasons := s.explainTagRetention(r, repo, tags.Items...)
@@ -113,6 +110,32 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	}
 	s.markUncached(r.Context(), infos)
 	return writeJSON(w, http.StatusOK, list)
+}
+
+// readTagPage returns the tags that r asks for: in byte order, or with sort=pushed the newest first, and their counts.
+func (s *server) readTagPage(r *http.Request, repo string) (tags metadata.List[metadata.TagDetails], _ *admin.TagCounts, _ error) {
+	p, err := parsePageParams(r, oci.CheckTag)
+	if err != nil {
+		return tags, nil, err
+	}
+	p = clampPageSize(p)
+
+	switch r.URL.Query().Get("sort") {
+	case "":
+		tags, err = s.Catalog.TagDetails(r.Context(), repo, p)
+		return tags, nil, err
+	case inspect.ByPushed:
+	default:
+		return tags, nil, oci.ErrUnsupported.Because("sort must be %s, or be omitted", inspect.ByPushed)
+	}
+
+	query := metadata.TagQuery{N: p.N, WithAttachments: r.URL.Query().Get("all") == "true", TiesAscend: true}
+	if query.After, err = parseLastTag(r); err != nil {
+		return tags, nil, err
+	}
+
+	tags, counts, err := s.Catalog.NewestTags(r.Context(), repo, query)
+	return tags, (*admin.TagCounts)(&counts), err
 }
 
 // getImageOutline handles GET /flotilla/v1/tags?repo=&ref=. It responds with the manifest's size, tags and
@@ -161,7 +184,7 @@ func (s *server) listHistory(w http.ResponseWriter, r *http.Request) error {
 			return oci.ErrUnsupported.Because("before must be the number of a change")
 		}
 	}
-	isVisible, err := s.newRepositoryFilter(w, r)
+	_, isVisible, err := s.newRepositoryFilter(w, r)
 	if err != nil {
 		return err
 	}
@@ -209,38 +232,40 @@ func classifyChange(c metadata.NameChange) string {
 }
 
 // newRepositoryFilter returns a filter for the repositories that the sender may list and that match
-// the optional repo pattern in the query.
-func (s *server) newRepositoryFilter(w http.ResponseWriter, r *http.Request) (func(repo string) bool, error) {
+// the optional repo pattern in the query, and the scope of that pattern.
+func (s *server) newRepositoryFilter(w http.ResponseWriter, r *http.Request) (metadata.Scope, func(repo string) bool, error) {
 	isVisible := func(string) bool { return true }
 	if !requestStateFrom(r).isOperator {
 		var err error
 		if isVisible, err = s.Auth.Catalog(requestStateFrom(r).principal); err != nil {
-			return nil, s.addAuthChallenge(w, r, err, auth.Scope{})
+			return metadata.Scope{}, nil, s.addAuthChallenge(w, r, err, auth.Scope{})
 		}
 	}
-	matches, err := s.parseRepositoryPattern(r)
+	scope, matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
-		return nil, err
+		return scope, nil, err
 	}
-	return func(repo string) bool { return matches(repo) && isVisible(repo) }, nil
+	return scope, func(repo string) bool { return matches(repo) && isVisible(repo) }, nil
 }
 
-// parseRepositoryPattern returns a filter for the optional repo pattern in the query. A short name such
-// as docker.io/alpine also matches the repository that it stands for.
-func (s *server) parseRepositoryPattern(r *http.Request) (func(repo string) bool, error) {
+// parseRepositoryPattern returns a scope and a filter for the optional repo pattern in the query. A short
+// name such as docker.io/alpine also matches the repository that it stands for.
+func (s *server) parseRepositoryPattern(r *http.Request) (scope metadata.Scope, matches func(repo string) bool, _ error) {
 	text := r.URL.Query().Get("repo")
 	if text == "" {
-		return func(string) bool { return true }, nil
+		return scope, func(string) bool { return true }, nil
 	}
 	pattern, err := oci.ParsePattern(text)
 	if err != nil {
-		return nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
+		return scope, nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
 	}
+	scope = metadata.NewScope(text)
 	var resolved oci.Pattern
 	if name, isMirrored := s.Mirror.Resolve("", text); isMirrored && !strings.HasPrefix(name, "*") { // HOST/** of the upstream * is not **
 		resolved, _ = oci.ParsePattern(name) // an invalid one matches nothing
+		scope = metadata.NewScope(text, name)
 	}
-	return func(repo string) bool {
+	return scope, func(repo string) bool {
 		name := oci.Components(repo)
 		return pattern.Match(name) || resolved.Match(name)
 	}, nil

@@ -35,8 +35,8 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return err
 	}
-	isVisible, err := s.newRepositoryFilter(w, r)
-	if err != nil {
+	var isVisible func(repo string) bool
+	if p.Scope, isVisible, err = s.newRepositoryFilter(w, r); err != nil {
 		return err
 	}
 	ctx := r.Context()

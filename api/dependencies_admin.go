@@ -178,7 +178,7 @@ type ZoneTuner interface {
 type BrokenImages interface {
 	// ListBroken returns one page of the broken images in the repositories that matches accepts.
 	// after is "" for the first page, and otherwise Next of the previous one.
-	ListBroken(ctx context.Context, matches func(repo string) bool, after string) (admin.BrokenList, error)
+	ListBroken(ctx context.Context, scope metadata.Scope, matches func(repo string) bool, after string) (admin.BrokenList, error)
 	// RollBack moves a tag from a broken image to a complete one. It returns ErrConflict if the tag
 	// or either image is not as r says.
 	RollBack(ctx context.Context, r admin.Rollback) error

@@ -149,14 +149,14 @@ func (s *server) listHolders(repo string, d digest.Digest) ([]digest.Digest, err
 		return nil, err
 	}
 	err = s.Catalog.ViewTags(func(view *metadata.TagView) error {
-		relations, err := view.Relations(repo, d)
+		ties, err := view.Holders(repo, d)
 		if err != nil {
 			return err
 		}
-		if relations.Subject != "" {
-			holders = append(holders, relations.Subject)
+		if ties.Subject != "" {
+			holders = append(holders, ties.Subject)
 		}
-		for _, tag := range relations.Tags {
+		for _, tag := range ties.Tags {
 			if subject := oci.SubjectOfTag(tag.Name, d); subject.Validate() == nil {
 				holders = append(holders, subject)
 			}

@@ -147,10 +147,10 @@ func (n *node) handlerWithPublicURL(t testing.TB, publicURL string) http.Handler
 // noSettings is a mesh that has agreed on nothing.
 type noSettings struct{}
 
-func (noSettings) Version() uint64                        { return 0 }
-func (noSettings) List(string) ([]settings.Record, error) { return nil, nil }
-func (noSettings) ListRepositories() ([]string, error)    { return nil, nil }
-func (noSettings) Sync(context.Context) error             { return nil }
+func (noSettings) Version() uint64                           { return 0 }
+func (noSettings) List(string) ([]settings.Record, error)    { return nil, nil }
+func (noSettings) ListRepositories(string) ([]string, error) { return nil, nil }
+func (noSettings) Sync(context.Context) error                { return nil }
 func (noSettings) Change(context.Context, string, ...settings.Change) (bool, error) {
 	return false, oci.ErrUnavailable
 }

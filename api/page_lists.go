@@ -120,8 +120,8 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 	view.Searched = q.name
 	view.IsPattern = strings.Contains(q.name, "*")
 	view.IsDigest = q.digest == q.name && q.name != ""
-	matches := q.repositoryFilter()
-	if err := s.addRepositoryRows(&view, r, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
+	scope, matches := q.repositoryFilter()
+	if err := s.addRepositoryRows(&view, r, scope, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
 		return err
 	}
 	if view.Order.By == inspect.ByName && q.digest == "" { // the others read too much to repeat
@@ -131,7 +131,7 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 }
 
 // addRepositoryRows adds one page of the repositories that match, in the requested order.
-func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func(repo string) bool) error {
+func (s *server) addRepositoryRows(view *web.Images, r *http.Request, scope metadata.Scope, match func(repo string) bool) error {
 	p, err := parsePageParams(r, oci.CheckName)
 	if err != nil {
 		return err
@@ -145,6 +145,7 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 	if isSorted {
 		p = metadata.Page{N: maxSortedRows}
 	}
+	p.Scope = scope
 	repos, err := s.Catalog.Summaries(r.Context(), p, match)
 	if err != nil {
 		return err
@@ -219,6 +220,25 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
+// parseLastTag reads the parameters last and set: the name and time of the tag that ended the previous page.
+func parseLastTag(r *http.Request) (tag metadata.TagDetails, _ error) {
+	q := r.URL.Query()
+	if q.Get("last") == "" {
+		return tag, nil
+	}
+
+	nanoseconds, err := strconv.ParseInt(q.Get("set"), 10, 64)
+	if err != nil {
+		return tag, oci.ErrUnsupported.Because("set must be a time in nanoseconds")
+	}
+
+	tag.Name = q.Get("last")
+	if nanoseconds != 0 { // a tag from before the history has no time
+		tag.Set = time.Unix(0, nanoseconds)
+	}
+	return tag, nil
+}
+
 // addTagRows adds one page of the tags that match the view's filter, in the requested order.
 func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 	q := r.URL.Query()
@@ -226,31 +246,22 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 	if view.Order, skip, err = parseListOrder(r, queryFromNonEmptyPairs("tag", view.Filter, "all", truncateForLog(q.Get("all"))), inspect.ByPushed, inspect.ByName, inspect.BySize); err != nil {
 		return err
 	}
-	after := metadata.TagDetails{Name: q.Get("last")}
-	n := rowsPerPage
+	query := metadata.TagQuery{N: rowsPerPage, Contains: view.Filter, WithAttachments: view.ShowsAll}
 	isSorted := view.Order.By != inspect.ByPushed
 	if isSorted {
-		after, n = metadata.TagDetails{}, maxSortedRows-1 // NewestTags reads one more, within the same limit
-	} else if after.Name != "" {
-		at, err := strconv.ParseInt(q.Get("set"), 10, 64)
-		if err != nil {
-			return oci.ErrUnsupported.Because("set must be a time in nanoseconds")
-		}
-		after.Set = time.Unix(0, at)
+		query.N = maxSortedRows - 1
+	} else if query.After, err = parseLastTag(r); err != nil {
+		return err
 	}
-	filter := strings.ToLower(view.Filter)
-	tags, total, err := s.Catalog.NewestTags(r.Context(), view.Name, after, n, func(tag string) bool {
-		if filter != "" && !strings.Contains(strings.ToLower(tag), filter) {
-			return false
-		}
-		isHidden := !view.ShowsAll && oci.AttachedTo(tag) != ""
-		view.HasHidden = view.HasHidden || isHidden
-		return !isHidden
-	})
+	tags, counts, err := s.Catalog.NewestTags(r.Context(), view.Name, query)
 	if err != nil {
 		return err
 	}
-	view.Total = total
+	view.Total = counts.Tags
+	if !view.ShowsAll {
+		view.Total -= counts.AttachmentTags
+		view.HasHidden = counts.AttachmentTags > 0
+	}
 	var rows []admin.TagInfo
 	summaries := s.newSummaryCache()
 	for _, tag := range tags.Items {
@@ -264,7 +275,7 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 		rows = append(rows, row)
 	}
 	if isSorted {
-		if len(rows) < total {
+		if len(rows) < view.Total {
 			view.Order.Limit = len(rows)
 		}
 		inspect.SortTags(rows, view.Order.By)

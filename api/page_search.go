@@ -149,12 +149,12 @@ func (s *server) isKnownRepository(r *http.Request, name string) bool {
 }
 
 // repositoryFilter returns a filter that accepts the repositories whose names contain q.name, or match q.name
-// if it is a pattern.
-func (q searchQuery) repositoryFilter() func(repo string) bool {
+// if it is a pattern, and the scope of these names.
+func (q searchQuery) repositoryFilter() (metadata.Scope, func(repo string) bool) {
 	if pattern, err := oci.ParsePattern(q.name); err == nil && strings.Contains(q.name, "*") {
-		return func(repo string) bool { return pattern.Match(oci.Components(repo)) }
+		return metadata.NewScope(q.name), func(repo string) bool { return pattern.Match(oci.Components(repo)) }
 	}
-	return func(repo string) bool { return strings.Contains(repo, q.name) }
+	return metadata.Scope{}, func(repo string) bool { return strings.Contains(repo, q.name) }
 }
 
 // findReposWithDigestPrefix returns the visible repositories that have a manifest or a blob with the digest
@@ -201,7 +201,8 @@ func (s *server) withRedirectToNestedRepos(h handler) handler {
 			return err
 		}
 		prefix := mux.Vars(r)["name"] + "/"
-		below, _ := s.Catalog.Repositories(r.Context(), metadata.Page{N: 1}, func(repo string) bool { return strings.HasPrefix(repo, prefix) && isVisible(repo) })
+		first := metadata.Page{N: 1, Scope: metadata.NewScope(prefix + "**")}
+		below, _ := s.Catalog.Repositories(r.Context(), first, func(repo string) bool { return strings.HasPrefix(repo, prefix) && isVisible(repo) })
 		if len(below.Items) == 0 {
 			return err
 		}

@@ -25,7 +25,7 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 	view.Here = "/space"
 	view.Every = homeRefreshSeconds
 	var names []string
-	err = s.Catalog.EachSpace(r.Context(), isVisible, func(repo string, space metadata.Space) {
+	err = s.Catalog.EachSpace(r.Context(), metadata.Scope{}, isVisible, func(repo string, space metadata.Space) {
 		names = append(names, repo)
 		described := s.describeSpace(r.Context(), repo, space)
 		view.Total.Add(described.Space)

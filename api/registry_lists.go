@@ -83,6 +83,7 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 	if p.Last != "" {
 		p.Last = prefix + p.Last
 	}
+	p.Scope = metadata.NewScope(prefix + "**")
 	repos, err := s.Catalog.Repositories(r.Context(), p, func(repo string) bool { return strings.HasPrefix(repo, prefix) && isVisible(repo) })
 	if err != nil {
 		return err

@@ -39,9 +39,8 @@ func (c *Catalog) TagHere(repo, tag string) (TagDetails, error) {
 	return t, wrapReadError("tag", err)
 }
 
-// NewestTags lists the tags of repo that match accepts, most recently set first. It returns at most
-// n tags that sort behind after, whose zero value selects the first page. total counts all matches.
-func (c *Catalog) NewestTags(ctx context.Context, repo string, after TagDetails, n int, match func(tag string) bool) (tags List[TagDetails], total int, err error) {
+// NewestTags lists the tags of repo that q selects, most recently set first.
+func (c *Catalog) NewestTags(ctx context.Context, repo string, q TagQuery) (tags List[TagDetails], counts TagCounts, err error) {
 	tags, err = readList(ctx, c, func() (items []TagDetails, more bool, err error) {
 		known, err := c.state.RepoKnown(repo)
 		if err == nil && !known {
@@ -50,12 +49,10 @@ func (c *Catalog) NewestTags(ctx context.Context, repo string, after TagDetails,
 		if err != nil {
 			return nil, false, err
 		}
-		if items, total, err = c.state.NewestTags(ctx, repo, after, n+1, match); len(items) > n {
-			return items[:n], true, err
-		}
-		return items, false, err
+		items, more, counts, err = c.state.NewestTags(ctx, repo, q)
+		return items, more, err
 	})
-	return tags, total, err
+	return tags, counts, err
 }
 
 // Summaries is like Repositories, but includes each repository's tag count and newest tag. A page

@@ -28,8 +28,19 @@ func (c *Catalog) WaitApplied(ctx context.Context, index uint64) error {
 	return wrapReadError("the log", c.state.WaitApplied(ctx, index))
 }
 
-// ImagesAfter is like Images, but starts behind the manifest after of repo. An empty repo starts at
+// ImagesIn is like Images, but reads only the repositories in scope.
+func (c *Catalog) ImagesIn(
+	ctx context.Context, scope Scope,
+	visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool,
+) error {
+	return c.ImagesAfter(ctx, scope, "", "", visible, fn)
+}
+
+// ImagesAfter is like ImagesIn, but starts behind the manifest after of repo. An empty repo starts at
 // the beginning.
-func (c *Catalog) ImagesAfter(ctx context.Context, repo string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	return wrapReadError("images", c.state.ImagesAfter(ctx, repo, after, visible, fn))
+func (c *Catalog) ImagesAfter(
+	ctx context.Context, scope Scope, repo string, after digest.Digest,
+	visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool,
+) error {
+	return wrapReadError("images", c.state.ImagesAfter(ctx, scope, repo, after, visible, fn))
 }

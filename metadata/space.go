@@ -23,10 +23,10 @@ func (c *Catalog) SpaceOf(ctx context.Context, repo string) (Space, error) {
 	return space, wrapReadError("space", err)
 }
 
-// EachSpace calls fn with the space of each repository in the local replica that match accepts, or of
-// all if it is nil. match must not call the Catalog.
-func (c *Catalog) EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space Space)) error {
-	return wrapReadError("space", c.state.EachSpace(ctx, match, fn))
+// EachSpace calls fn with the space of each repository in scope that match accepts, or of all if it is nil, from the
+// local replica. match must not call the Catalog.
+func (c *Catalog) EachSpace(ctx context.Context, scope Scope, match func(repo string) bool, fn func(repo string, space Space)) error {
+	return wrapReadError("space", c.state.EachSpace(ctx, scope, match, fn))
 }
 
 // UntaggedImages returns all untagged images of repo, newest first, and its space at the same moment.
@@ -41,6 +41,5 @@ func (c *Catalog) UntaggedImages(ctx context.Context, repo string) (space Space,
 	return space, images, err
 }
 
-// NewMeter returns a meter for the repositories that match accepts. match must be quick, must always
-// give the same answers, and must not call the Catalog.
-func (c *Catalog) NewMeter(match func(repo string) bool) *Meter { return c.state.NewMeter(match) }
+// NewMeter returns a meter for the repositories that match one of patterns, which must be valid.
+func (c *Catalog) NewMeter(patterns ...string) *Meter { return c.state.NewMeter(patterns...) }

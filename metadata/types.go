@@ -12,17 +12,24 @@ type (
 	Cluster           = state.Cluster
 	Epoch             = state.Epoch
 	Freshness         = state.Freshness
+	Holders           = state.Holders
 	Look              = state.Look
 	Manifest          = state.Manifest
 	Member            = state.Member
 	NameChange        = state.NameChange
 	Page              = state.Page
 	RepositorySummary = state.RepositorySummary
+	Scope             = state.Scope
 	Setting           = state.Setting
+	TagCounts         = state.TagCounts
 	TagDetails        = state.TagDetails
 	TagMove           = state.TagMove
+	TagQuery          = state.TagQuery
 	Want              = state.Want
 )
+
+// NewScope returns the Scope of repository patterns. Without a pattern, it is empty.
+func NewScope(patterns ...string) Scope { return state.NewScope(patterns...) }
 
 // The values of ChangeKind.
 const (

@@ -20,7 +20,13 @@ func (n *Node) spaceFeature() feature {
 			addChecks: func(c *api.EntryChecks) { c.Quota = n.cfg.quotasWithoutMesh().CheckEntry },
 		},
 		jobs: []job{
-			{name: "count new quotas", interval: n.cfg.timing().housekeepingInterval, run: n.quotas.StartMeters},
+			{
+				name:     "count new quotas",
+				interval: n.cfg.timing().housekeepingInterval,
+				trigger:  n.quotas.CountDue,
+				isUrgent: true,
+				run:      n.quotas.StartMeters,
+			},
 			{name: "sample the space", interval: n.cfg.timing().housekeepingInterval, run: n.space.Refresh},
 		},
 		metrics:  n.collectSpaceMetrics,

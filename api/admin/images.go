@@ -28,6 +28,14 @@ type TagList struct {
 	Repository string    `json:"repository"`
 	Tags       []TagInfo `json:"tags"`
 	More       bool      `json:"more,omitempty"` // the next page starts after the last tag in Tags
+
+	Counts *TagCounts `json:"counts,omitempty"` // only with sort=pushed
+}
+
+// TagCounts are the numbers of tags in a repository.
+type TagCounts struct {
+	Tags           int `json:"tags"`
+	AttachmentTags int `json:"attachmentTags"` // those of Tags that belong to signatures and attestations
 }
 
 // TagInfo describes a tag and the image that it points to.

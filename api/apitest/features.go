@@ -250,7 +250,7 @@ func (Deleter) CheckUnlisted(context.Context, string, oci.Reference, bool) error
 type BrokenImages struct{}
 
 // ListBroken implements api.BrokenImages.
-func (BrokenImages) ListBroken(context.Context, func(repo string) bool, string) (admin.BrokenList, error) {
+func (BrokenImages) ListBroken(context.Context, metadata.Scope, func(repo string) bool, string) (admin.BrokenList, error) {
 	return admin.BrokenList{}, oci.ErrUnsupported
 }
 

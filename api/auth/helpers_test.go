@@ -48,7 +48,7 @@ type replica struct {
 
 func (m *agreed) replica() *replica { return &replica{agreed: m} }
 
-func (*replica) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (*replica) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (r *replica) Version() uint64 {
 	r.mine.Lock()

@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -44,6 +46,48 @@ func (c *Client) Tags(ctx context.Context, repo string) (all admin.TagList, _ er
 			return all, err
 		}
 		query.Set("last", page.Tags[len(page.Tags)-1].Tag)
+	}
+}
+
+// NewestTagsQuery selects the most recently set tags of a repository.
+type NewestTagsQuery struct {
+	Repo            string
+	Limit           int  // the most tags to return; must be positive
+	WithAttachments bool // also return the tags of signatures and attestations
+}
+
+// NewestTags returns the newest tags of a repository, and the counts of all. Tags of the same time are sorted by
+// name. It returns errors.ErrUnsupported if the node is too old to sort tags; use Tags then.
+func (c *Client) NewestTags(ctx context.Context, q NewestTagsQuery) (all admin.TagList, _ error) {
+	if q.Limit < 1 {
+		return all, errors.New("the limit of a list of tags must be 1 or more")
+	}
+
+	all.Tags = []admin.TagInfo{}
+	query := url.Values{"repo": {q.Repo}, "sort": {"pushed"}, "all": {strconv.FormatBool(q.WithAttachments)}}
+	for {
+		query.Set("n", strconv.Itoa(q.Limit-len(all.Tags)))
+		page, err := callJSON[admin.TagList](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
+		if err != nil {
+			return all, err
+		}
+		if page.Counts == nil { // such a node ignores the parameter, and lists by name
+			return all, fmt.Errorf("the node cannot list the newest tags: %w", errors.ErrUnsupported)
+		}
+
+		previous := all.Tags
+		all = page
+		all.Tags = append(previous, page.Tags...)
+		if !page.More || len(page.Tags) == 0 || len(all.Tags) >= q.Limit {
+			return all, nil
+		}
+
+		last := page.Tags[len(page.Tags)-1]
+		query.Set("last", last.Tag)
+		query.Set("set", "0")
+		if !last.Set.IsZero() {
+			query.Set("set", strconv.FormatInt(last.Set.UnixNano(), 10))
+		}
 	}
 }
 

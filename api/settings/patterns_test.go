@@ -28,7 +28,7 @@ func resolveTestPattern(pattern string) (resolved string, isMirrored bool) {
 // repositoryStore is the store of a mesh whose only repository is app/web.
 type repositoryStore struct{ *recordingStore }
 
-func (repositoryStore) ListRepositories() ([]string, error) { return []string{"app/web"}, nil }
+func (repositoryStore) ListRepositories(string) ([]string, error) { return []string{"app/web"}, nil }
 
 // collectWarnings returns the warnings that stage adds to the plan of a document.
 func collectWarnings(t *testing.T, opts settings.ApplyOptions, stage func(*settings.Plan)) string {

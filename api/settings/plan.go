@@ -27,7 +27,7 @@ type Plan struct {
 	reviews   []func() error
 	followUps []func(context.Context, *Result) error
 
-	repositories repositoryIndex // nil until loadRepositories has read them
+	repositories *repositoryIndex // nil before loadRepositories
 }
 
 // Result describes a plan that was committed.

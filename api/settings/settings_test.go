@@ -21,7 +21,7 @@ type memoryStore struct {
 	beforeCommit func() // runs once, to simulate a concurrent request
 }
 
-func (*memoryStore) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (*memoryStore) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (s *memoryStore) Version() uint64            { return s.commits }
 func (s *memoryStore) Sync(context.Context) error { return nil }

@@ -31,9 +31,9 @@ type Store interface {
 	Change(ctx context.Context, actor string, changes ...Change) (everywhere bool, err error)
 	// Sync waits until this node's replica has every change that was committed before the call.
 	Sync(ctx context.Context) error
-	// ListRepositories returns the names of all repositories, with which the patterns of rules are compared.
-	// A store that does not know them returns an error, and nothing is compared.
-	ListRepositories() ([]string, error)
+	// ListRepositories returns at least the names in the metadata.Scope of a pattern, which the caller compares
+	// with the pattern. A store that does not know them returns an error, and nothing is compared.
+	ListRepositories(pattern string) ([]string, error)
 }
 
 // Reader lists settings. A Store lists what is committed; a Plan includes its staged changes.
@@ -59,4 +59,4 @@ func (EmptyStore) Change(context.Context, string, ...Change) (bool, error) {
 func (EmptyStore) Sync(context.Context) error { return nil }
 
 // ListRepositories implements Store. Every rule for a new mesh would get a warning if the list were empty.
-func (EmptyStore) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (EmptyStore) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }

@@ -8,31 +8,37 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// repositoryIndex holds the names of all repositories, sorted.
-type repositoryIndex []string
-
-// loadRepositories reads the names once for each plan. It reports false if they are unknown.
-func (p *Plan) loadRepositories() (repositoryIndex, bool) {
-	if p.repositories == nil {
-		if names, err := p.store.ListRepositories(); err == nil {
-			slices.Sort(names)
-			p.repositories = append(repositoryIndex{}, names...)
-		}
-	}
-	return p.repositories, p.repositories != nil
+// repositoryIndex reads the names of repositories for one plan. It reads only those that begin like a pattern, and
+// each such range once, because a policy may have thousands of patterns.
+type repositoryIndex struct {
+	store     Store
+	byRange   map[string][]string // by a pattern up to its first wildcard
+	isUnknown bool                // the store has failed, so that a miss proves nothing
 }
 
-// hasMatch compares the pattern only with the names that begin like it, because a policy may have thousands.
-func (x repositoryIndex) hasMatch(text string) bool {
-	pattern, _ := oci.ParsePattern(text) // an invalid one matches nothing
-	prefix, _, _ := strings.Cut(text, "*")
-	prefix = strings.TrimSuffix(prefix, "/") // team/** also matches team
-	for i, _ := slices.BinarySearch(x, prefix); i < len(x) && strings.HasPrefix(x[i], prefix); i++ {
-		if pattern.Match(oci.Components(x[i])) {
-			return true
-		}
+func (p *Plan) loadRepositories() *repositoryIndex {
+	if p.repositories == nil {
+		p.repositories = &repositoryIndex{store: p.store, byRange: map[string][]string{}}
 	}
-	return false
+	return p.repositories
+}
+
+func (x *repositoryIndex) hasMatch(text string) bool {
+	widest := text
+	if prefix, _, hasWildcard := strings.Cut(text, "*"); hasWildcard {
+		widest = prefix + "*"
+	}
+
+	names, isRead := x.byRange[widest]
+	if !isRead {
+		var err error
+		names, err = x.store.ListRepositories(widest)
+		x.isUnknown = x.isUnknown || err != nil
+		x.byRange[widest] = names
+	}
+
+	pattern, _ := oci.ParsePattern(text) // an invalid one matches nothing
+	return slices.ContainsFunc(names, func(name string) bool { return pattern.Match(oci.Components(name)) })
 }
 
 // patternUse is a pattern with what is needed to guess its meaning.
@@ -43,7 +49,7 @@ type patternUse struct {
 }
 
 // suggestPattern returns advice if the pattern matches no repository, but would after a common correction.
-func (x repositoryIndex) suggestPattern(use patternUse) string {
+func (x *repositoryIndex) suggestPattern(use patternUse) string {
 	if x.hasMatch(use.prefix + use.resolved) {
 		return ""
 	}
@@ -75,8 +81,7 @@ const unmatchedWarning = "no image matches the pattern %s now; %s"
 // warnIfNearMiss reports whether it has warned. A pattern that resembles no repository gets no warning,
 // because rules are often written before the first push.
 func (p *Plan) warnIfNearMiss(use patternUse) bool {
-	repositories, _ := p.loadRepositories()
-	advice := repositories.suggestPattern(use)
+	advice := p.loadRepositories().suggestPattern(use)
 	if advice != "" {
 		p.Warnf(unmatchedWarning, use.resolved, advice)
 	}
@@ -86,9 +91,9 @@ func (p *Plan) warnIfNearMiss(use patternUse) bool {
 // WarnIfUnmatched warns of each pattern that matches no repository, and reports whether there is one. It is for
 // settings that are made for existing images. It does not repeat a warning of ResolveRule.
 func (resolve PatternResolver) WarnIfUnmatched(p *Plan, patterns ...string) (hasWarned bool) {
-	repositories, isKnown := p.loadRepositories()
+	repositories := p.loadRepositories()
 	for _, pattern := range patterns {
-		if !isKnown || repositories.hasMatch(pattern) {
+		if repositories.hasMatch(pattern) || repositories.isUnknown {
 			continue
 		}
 		hasWarned = true

@@ -35,6 +35,7 @@
 //	types.go                exported data types
 //	epoch.go                Epoch, which changes with each disaster recovery
 //	query.go                lookups by tag and digest, and paginated lists
+//	query_repositories.go   lists the repositories, or those that patterns may match
 //	query_history.go        history, tag details and repository summaries
 //	query_tag_stack.go      the moves of tags
 //	query_audit.go          the entries and the size of the audit trail
@@ -59,8 +60,10 @@
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions
 //	read_cache.go           in-memory cache of manifests by tag, and of links
-//	space_tracker.go        keeps cached spaces and meters equal to the database
+//	tag_rankings.go         in-memory index of the newest tags of large repositories
+//	space_tracker.go        keeps cached spaces, meters and rankings equal to the database
 //	space_meter.go          running sums of the bytes of repositories, for quotas
+//	space_meter_file.go     carries these sums across a restart
 //
 //	keys.go                 key layout, and how a backup restore treats each kind of key
 //	record.go               encoding of values

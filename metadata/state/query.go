@@ -316,50 +316,6 @@ func listPage[T any](s *State, prefix []byte, last string, n int, decodeItem fun
 	return items, more, errors.Join(err, it.Close())
 }
 
-// Repositories lists the repositories that visible accepts (all if it is nil), in byte order. It
-// costs one seek per repository, and stops when ctx ends.
-func (s *State) Repositories(ctx context.Context, p Page, visible func(repo string) bool) (items []string, more bool, err error) {
-	items, n := []string{}, pageLimit(p)
-	if n == 0 {
-		return items, false, nil
-	}
-	db, err := s.acquireDB()
-	if err != nil {
-		return nil, false, err
-	}
-	defer s.mu.RUnlock()
-	it, err := newPrefixIter(db, []byte{keyRepo})
-	if err != nil {
-		return nil, false, fmt.Errorf("list repositories: %w", err)
-	}
-	from := []byte{keyRepo}
-	if p.Last != "" {
-		from = prefixEnd(repoPrefix(p.Last))
-	}
-	for it.SeekGE(from) && !more {
-		repo, _, found := bytes.Cut(it.Key()[1:], []byte{0})
-		if !found {
-			err = ErrRecord
-			break
-		}
-		from = prefixEnd(repoPrefix(string(repo)))
-		if err = ctx.Err(); err != nil {
-			break
-		}
-		if visible != nil && !visible(string(repo)) {
-			continue
-		}
-		more = len(items) == n
-		if !more {
-			items = append(items, string(repo))
-		}
-	}
-	if err := errors.Join(err, it.Close()); err != nil {
-		return nil, false, fmt.Errorf("list repositories: %w", err)
-	}
-	return items, more, nil
-}
-
 // Settings returns the settings whose keys start with prefix, in key order.
 func (s *State) Settings(prefix string) (all []Setting, err error) {
 	db, err := s.acquireDB()

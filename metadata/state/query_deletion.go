@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -54,33 +55,29 @@ func (v *TagView) Manifests(repo string) (all []digest.Digest, err error) {
 	return all, err
 }
 
-// Relations are the ties of a manifest to the rest of its repository. Each manifest in them is stored.
-type Relations struct {
-	Tags     []TagDetails
-	Parents  []digest.Digest // indexes that list it
-	Children []digest.Digest
-	Subject  digest.Digest // the manifest that it refers to, or ""
-	Attached []Attached    // its referrers, and the manifests under its attachment tags
+// Holders are the ties that keep a manifest in its repository. Each manifest in them is stored.
+type Holders struct {
+	Tags    []TagDetails
+	Parents []digest.Digest // indexes that list it
+	Subject digest.Digest   // the manifest that it refers to, or ""
 
 	UntaggedSince time.Time // when it was last pushed by digest, or lost a tag or an index; zero if it has a tag
 }
 
+// Relations are the ties of a manifest to the rest of its repository. Each manifest in them is stored.
+type Relations struct {
+	Holders
+	Children []digest.Digest
+	Attached []Attached // its referrers, and the manifests under its attachment tags
+}
+
 // Relations returns the relations of the manifest d, or ErrManifestUnknown.
 func (v *TagView) Relations(repo string, d digest.Digest) (r Relations, err error) {
-	id, _ := parseDigest(string(d))
-	m, ok, err := getManifestInfo(v.snapshot, repo, id)
-	if err != nil {
+	if r.Holders, err = v.Holders(repo, d); err != nil {
 		return r, err
-	} else if !ok {
-		return r, oci.ErrManifestUnknown
 	}
-	if m.subject != "" {
-		if isStored, err := get(v.snapshot, repoKey(repo, kindManifest, string(m.subject)), nil); err != nil {
-			return r, err
-		} else if isStored {
-			r.Subject = formatDigest([]byte(m.subject))
-		}
-	}
+
+	id, _ := parseDigest(string(d))
 	children, err := v.listChildren(repo, id)
 	if err != nil {
 		return r, err
@@ -88,26 +85,58 @@ func (v *TagView) Relations(repo string, d digest.Digest) (r Relations, err erro
 	for _, child := range children {
 		r.Children = append(r.Children, formatDigest([]byte(child)))
 	}
-	if r.Attached, err = v.listAttached(repo, id); err != nil {
-		return r, err
+
+	r.Attached, err = v.listAttached(repo, id)
+	return r, err
+}
+
+// Holders returns the holders of the manifest d, or ErrManifestUnknown. Its cost does not grow with the platforms
+// and attachments of d, so each of those can afford to look at d.
+func (v *TagView) Holders(repo string, d digest.Digest) (h Holders, _ error) {
+	id, _ := parseDigest(string(d))
+	var subject rawDigest
+	isStored, err := get(v.snapshot, repoKey(repo, kindManifest, string(id)), func(value []byte) error {
+		m, err := decodeManifest(value)
+		refs := recordReader{b: m.refs}
+		subject = rawDigest(refs.readBytes())
+		return cmp.Or(err, refs.err())
+	})
+	if err != nil {
+		return h, err
+	} else if !isStored {
+		return h, oci.ErrManifestUnknown
 	}
+
+	if subject != "" {
+		if isStored, err := get(v.snapshot, repoKey(repo, kindManifest, string(subject)), nil); err != nil {
+			return h, err
+		} else if isStored {
+			h.Subject = formatDigest([]byte(subject))
+		}
+	}
+
 	err = scanPrefix(v.snapshot, referenceKey(id, repo, ""), func(parent, _ []byte) (bool, error) {
 		if rawDigest(parent) != id {
-			r.Parents = append(r.Parents, formatDigest(parent))
+			h.Parents = append(h.Parents, formatDigest(parent))
 		}
 		return true, nil
 	})
-	err = errors.Join(err, scanPrefix(v.snapshot, repoKey(repo, kindManifestTag, string(id)), func(tag, stamp []byte) (bool, error) {
-		details, err := decodeTagDetails(string(tag), []byte(id), stamp, v.historyStart)
-		r.Tags = append(r.Tags, details)
-		return true, err
-	}))
-	if err != nil || len(r.Tags) > 0 {
-		return r, err
+	if err != nil {
+		return h, err
 	}
+
+	err = scanPrefix(v.snapshot, repoKey(repo, kindManifestTag, string(id)), func(tag, stamp []byte) (bool, error) {
+		details, err := decodeTagDetails(string(tag), []byte(id), stamp, v.historyStart)
+		h.Tags = append(h.Tags, details)
+		return true, err
+	})
+	if err != nil || len(h.Tags) > 0 {
+		return h, err
+	}
+
 	since, _, err := untaggedSince(v.snapshot, repo, id)
-	r.UntaggedSince = fromLogTime(since)
-	return r, err
+	h.UntaggedSince = fromLogTime(since)
+	return h, err
 }
 
 // ExclusiveSizes returns for each of the manifests its own size, plus that of the blobs that no

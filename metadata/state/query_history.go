@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// maxSummaryTags is the number of scanned tags after which a page of summaries ends early.
+// maxSummaryTags is the number of tags after which a page of summaries ends early.
 const maxSummaryTags = 200_000
 
 // readHistoryStart returns the log time assumed for tags that have no stamp. It is 0 below level 6.
@@ -121,7 +122,11 @@ func (s *State) Summaries(ctx context.Context, p Page, visible func(repo string)
 			break
 		}
 		var one RepositorySummary
-		if one, err = summarizeRepo(ctx, it, name, since); err != nil {
+		one, err = summarizeSmallRepo(it, name, since)
+		if err == nil && one.Tags == minRankedRepoTags {
+			one, err = s.summarizeLargeRepo(ctx, db, name)
+		}
+		if err = cmp.Or(err, context.Cause(ctx)); err != nil {
 			break
 		}
 		tagsScanned += one.Tags
@@ -133,9 +138,23 @@ func (s *State) Summaries(ctx context.Context, p Page, visible func(repo string)
 	return items, more, nil
 }
 
-// summarizeRepo counts the tags of repo and finds the newest; on a tie, the last by name wins. The
-// iterator must cover the keyRepo range.
-func summarizeRepo(ctx context.Context, it *pebble.Iterator, repo string, since int64) (s RepositorySummary, err error) {
+// summarizeLargeRepo is summarizeSmallRepo from the ranking of the repository's tags.
+func (s *State) summarizeLargeRepo(ctx context.Context, db *pebble.DB, repo string) (RepositorySummary, error) {
+	newest, counts, err := s.readNewestTags(ctx, db, repo, TagQuery{N: 1})
+	if err == nil && len(newest) == 0 {
+		newest, counts, err = s.readNewestTags(ctx, db, repo, TagQuery{N: 1, WithAttachments: true})
+	}
+
+	summary := RepositorySummary{Name: repo, Tags: counts.Tags, AttachmentTags: counts.AttachmentTags}
+	if len(newest) > 0 {
+		summary.Newest = newest[0]
+	}
+	return summary, err
+}
+
+// summarizeSmallRepo counts the tags of repo and finds the newest; on a tie, the last by name wins. It gives up
+// at minRankedRepoTags. The iterator must cover the keyRepo range.
+func summarizeSmallRepo(it *pebble.Iterator, repo string, since int64) (s RepositorySummary, err error) {
 	s.Name = repo
 	prefix := repoKey(repo, kindManifestTag)
 	newest := int64(math.MinInt64)
@@ -166,8 +185,8 @@ func summarizeRepo(ctx context.Context, it *pebble.Iterator, repo string, since 
 			value = append(value[:0], v...)
 		}
 		s.Tags++
-		if s.Tags%1000 == 0 && ctx.Err() != nil {
-			return s, context.Cause(ctx)
+		if s.Tags == minRankedRepoTags {
+			return s, nil
 		}
 	}
 	if s.Tags > 0 {

@@ -281,11 +281,15 @@ func listAttachments(r pebble.Reader, repo string, m rawDigest) (attached []rawD
 // Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
 // fn returns false.
 func (s *State) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	return s.ImagesAfter(ctx, "", "", visible, fn)
+	return s.ImagesAfter(ctx, Scope{}, "", "", visible, fn)
 }
 
-// ImagesAfter is like Images, but starts behind the manifest after of the repository from.
-func (s *State) ImagesAfter(ctx context.Context, from string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
+// ImagesAfter is like Images, but reads only the repositories in scope, and starts behind the manifest after of the
+// repository from.
+func (s *State) ImagesAfter(
+	ctx context.Context, scope Scope, from string, after digest.Digest,
+	visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool,
+) error {
 	if from != "" && (visible == nil || visible(from)) {
 		id, ok := parseDigest(string(after))
 		if !ok {
@@ -298,7 +302,7 @@ func (s *State) ImagesAfter(ctx context.Context, from string, after digest.Diges
 	for last, more := from, true; more; {
 		var repos []string
 		var err error
-		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize}, visible); err != nil {
+		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize, Scope: scope}, visible); err != nil {
 			return err
 		}
 		for _, repo := range repos {

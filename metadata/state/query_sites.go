@@ -3,8 +3,8 @@ package state
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"slices"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
@@ -73,28 +73,6 @@ func (s *State) ViewTags(fn func(*TagView) error) error {
 // Settings returns the settings whose keys start with prefix, in key order.
 func (v *TagView) Settings(prefix string) ([]Setting, error) { return listSettings(v.snapshot, prefix) }
 
-// EachRepository calls fn for each repository, in byte order, until it returns an error.
-func (v *TagView) EachRepository(fn func(repo string) error) error {
-	return eachRepository(v.snapshot, fn)
-}
-
-func eachRepository(r pebble.Reader, fn func(repo string) error) error {
-	it, err := newPrefixIter(r, []byte{keyRepo})
-	if err != nil {
-		return err
-	}
-	for from := []byte{keyRepo}; err == nil && it.SeekGE(from); {
-		repo, _, found := bytes.Cut(it.Key()[1:], []byte{0})
-		if !found {
-			err = ErrRecord
-			break
-		}
-		from = prefixEnd(repoPrefix(string(repo)))
-		err = fn(string(repo))
-	}
-	return errors.Join(err, it.Close())
-}
-
 // Tags returns the tags of repo that start with prefix and that match accepts, in byte order.
 func (v *TagView) Tags(repo, prefix string, match func(tag string) bool) (tags []TagDetails, err error) {
 	err = scanPrefix(v.snapshot, repoKey(repo, kindTag, prefix), func(rest, d []byte) (bool, error) {
@@ -110,6 +88,55 @@ func (v *TagView) Tags(repo, prefix string, match func(tag string) bool) (tags [
 		return true, err
 	})
 	return tags, err
+}
+
+// Tag returns the details of a tag, or the zero value if it does not exist.
+func (v *TagView) Tag(repo, tag string) (TagDetails, error) {
+	return getTagDetails(v.snapshot, repo, tag, v.historyStart)
+}
+
+// maxTagLookups is the number of tags from which EachTag reads the whole repository in sequence. That costs a tenth
+// for each tag.
+const maxTagLookups = 2000
+
+// EachTag is Tags for callers that need no order, and keep few of the tags.
+func (v *TagView) EachTag(repo, prefix string, match func(tag string) bool, fn func(TagDetails) error) error {
+	matches := 0
+	err := scanPrefix(v.snapshot, repoKey(repo, kindTag, prefix), func(rest, _ []byte) (bool, error) {
+		if match(prefix + string(rest)) {
+			matches++
+		}
+		return matches < maxTagLookups, nil
+	})
+	if err != nil || matches == 0 {
+		return err
+	}
+
+	if matches < maxTagLookups {
+		tags, err := v.Tags(repo, prefix, match)
+		for i := 0; i < len(tags) && err == nil; i++ {
+			err = fn(tags[i])
+		}
+		return err
+	}
+
+	return scanPrefix(v.snapshot, repoKey(repo, kindManifestTag), func(rest, stamp []byte) (bool, error) {
+		n := rawDigestLen(rest)
+		if n == 0 {
+			return false, ErrRecord
+		}
+
+		tag := string(rest[n:])
+		if !strings.HasPrefix(tag, prefix) || !match(tag) {
+			return true, nil
+		}
+
+		details, err := decodeTagDetails(tag, rest[:n], stamp, v.historyStart)
+		if err != nil {
+			return false, err
+		}
+		return true, fn(details)
+	})
 }
 
 // Attached is a manifest that is attached to an image.

@@ -68,12 +68,12 @@ func (s *State) SpaceOf(ctx context.Context, repo string) (Space, error) {
 	return space, err
 }
 
-// EachSpace calls fn with the space of each repository that match accepts, in byte order.
-func (s *State) EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space Space)) error {
+// EachSpace calls fn with the space of each repository in scope that match accepts, in byte order.
+func (s *State) EachSpace(ctx context.Context, scope Scope, match func(repo string) bool, fn func(repo string, space Space)) error {
 	for last, more := "", true; more; {
 		var repos []string
 		var err error
-		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize}, match); err != nil {
+		if repos, more, err = s.Repositories(ctx, Page{Last: last, N: defaultPageSize, Scope: scope}, match); err != nil {
 			return err
 		}
 		for _, last = range repos {

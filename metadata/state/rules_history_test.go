@@ -117,7 +117,8 @@ func TestNewestTags(t *testing.T) {
 		var got []string
 		after := TagDetails{}
 		for {
-			items, total, err := r.NewestTags(t.Context(), "a", after, n, func(string) bool { return true })
+			items, _, counts, err := r.NewestTags(t.Context(), "a", TagQuery{After: after, N: n})
+			total := counts.Tags
 			if err != nil || total != 27 || len(items) > n {
 				t.Fatalf("pages of %d: %v of %d, %v", n, items, total, err)
 			}
@@ -133,7 +134,8 @@ func TestNewestTags(t *testing.T) {
 			t.Errorf("in pages of %d: %v, want %v", n, got, want)
 		}
 	}
-	items, total, err := r.NewestTags(t.Context(), "a", TagDetails{}, 2, func(tag string) bool { return tag[0] == 'b' })
+	items, _, counts, err := r.NewestTags(t.Context(), "a", TagQuery{N: 2, Contains: "B"})
+	total := counts.Tags
 	if err != nil || total != 9 || len(items) != 2 || items[0].By != "ann" || items[0].Digest == "" {
 		t.Errorf("%v of %d, %v", items, total, err)
 	}

@@ -12,23 +12,45 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Meter is the size of what Space.Bytes counts in a set of repositories, with each digest counted once.
 // It scans them once, and then follows each commit. Its memory does not grow with the repositories, because
 // the index of references tells which of them share a digest.
 type Meter struct {
-	state *State
-	match func(repo string) bool
+	state    *State
+	patterns []string
+	selector oci.Selector // compiled from patterns
 
 	bytes     atomic.Int64
 	isCounted atomic.Bool // bytes includes the result of the scan
 	isClosed  bool        // guarded by spaceTracker.mu
 }
 
-// NewMeter returns a meter for the repositories that match accepts. match must be quick, must always
-// give the same answers, and must not call the State.
-func (s *State) NewMeter(match func(repo string) bool) *Meter { return &Meter{state: s, match: match} }
+// NewMeter returns a meter for the repositories that match one of patterns, which must be valid. If such a meter was
+// open when the State was last closed, the new one continues it, and needs no scan.
+func (s *State) NewMeter(patterns ...string) *Meter {
+	t := &s.space
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for i, m := range t.unclaimed {
+		if slices.Equal(m.patterns, patterns) {
+			t.unclaimed = slices.Delete(t.unclaimed, i, i+1)
+			return m
+		}
+	}
+	return s.newUncountedMeter(patterns)
+}
+
+func (s *State) newUncountedMeter(patterns []string) *Meter {
+	selector, _ := oci.NewSelector(patterns, nil) // an invalid one matches nothing
+	return &Meter{state: s, patterns: patterns, selector: selector}
+}
+
+func (m *Meter) match(repo string) bool { return m.selector.SelectsRepository(oci.Components(repo)) }
 
 // Close stops the updates of m.
 func (m *Meter) Close() {
@@ -103,20 +125,20 @@ func (m *Meter) scanAndSubscribe(ctx context.Context) error {
 func (m *Meter) scan(ctx context.Context, r pebble.Reader) (sum int64, err error) {
 	refs := referenceIndex{r: r}
 	repeated := map[rawDigest]bool{} // spares a common base layer one search for each repository
-	err = eachRepository(r, func(repo string) error {
+	err = eachRepository(r, NewScope(m.patterns...), "", func(repo string) (bool, error) {
 		if !m.match(repo) {
-			return ctx.Err()
+			return true, ctx.Err()
 		}
 		g, err := loadRepoGraph(ctx, r, repo)
 		if err != nil {
-			return err
+			return false, err
 		}
 		isFirst := sum == 0
 		for d, size := range g.listHeld() {
 			if !isFirst && !repeated[d] {
 				holder, _, err := refs.findHolder(d, m.match)
 				if err != nil {
-					return err
+					return false, err
 				}
 				if holder != "" && holder < repo {
 					repeated[d] = true
@@ -126,7 +148,7 @@ func (m *Meter) scan(ctx context.Context, r pebble.Reader) (sum int64, err error
 				sum += size
 			}
 		}
-		return nil
+		return true, nil
 	})
 	return sum, errors.Join(err, refs.close())
 }

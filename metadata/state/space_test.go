@@ -190,7 +190,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 		t.Skip("applies many entries")
 	}
 	r := newReplica(t)
-	meter := r.NewMeter(func(repo string) bool { return repo != "a-b" })
+	meter := r.NewMeter("a/**")
 	rapid.Check(t, func(rt *rapid.T) {
 		m := newModel()
 		r.wipe()
@@ -231,7 +231,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 		}
 		r.ApplyBatch(batch)
 		m.compareWith(rt, r.State)
-		late := r.NewMeter(func(string) bool { return true })
+		late := r.NewMeter("**")
 		defer late.Close()
 		want := m.bytesOf(slices.Sorted(slices.Values(modelRepos))...)
 		if got, err := late.Bytes(t.Context()); got != want || err != nil {
@@ -245,7 +245,6 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 func TestMetersStartDuringPushes(t *testing.T) {
 	r := newReplica(t)
 	r.applyInTurn(founderOfLevel(FeatureLevel))
-	everything := func(string) bool { return true }
 	const images = 200
 	var meters []*Meter
 	var scans sync.WaitGroup
@@ -254,7 +253,7 @@ func TestMetersStartDuringPushes(t *testing.T) {
 		if i%20 != 0 {
 			continue
 		}
-		meter := r.NewMeter(everything)
+		meter := r.NewMeter("**")
 		meters = append(meters, meter)
 		scans.Go(func() {
 			cancelled, cancel := context.WithCancel(t.Context())
@@ -304,7 +303,7 @@ func BenchmarkMeteredPush(b *testing.B) {
 			r := newReplica(b)
 			r.applyInTurn(founderOfLevel(FeatureLevel), pushed("app", "config"), pushed("app", "layer"))
 			if isMetered {
-				_, err := r.NewMeter(func(string) bool { return true }).Bytes(b.Context())
+				_, err := r.NewMeter("**").Bytes(b.Context())
 				must(b, err)
 			}
 			log := make([]Entry, b.N)

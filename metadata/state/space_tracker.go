@@ -17,9 +17,9 @@ const maxCachedSpaces = 65_536
 // spaceSlot is an entry of the cache of SpaceOf. It is empty until its scan has ended.
 type spaceSlot = atomic.Pointer[Space]
 
-// spaceTracker keeps the cached spaces and the meters equal to the database. It stores nothing, so it
-// needs no feature level, and it reads the keys of each batch, so it is independent of the rules. It
-// does no work while it has neither a cached space nor a meter.
+// spaceTracker keeps the cached spaces, the meters and the rankings of tags equal to the database. It stores nothing
+// there, so it needs no feature level, and it reads the keys of each batch, so it is independent of the rules. It
+// does no work while it has none of them.
 type spaceTracker struct {
 	scanning chan struct{} // admits one scan at a time, because its memory grows with the repository
 
@@ -27,6 +27,9 @@ type spaceTracker struct {
 	slots  map[string]*spaceSlot
 	meters []*Meter // those that follow the commits
 	shared sharedBlobs
+
+	unclaimed []*Meter // meters from before the restart that NewMeter has not returned yet
+	rankings  tagRankings
 }
 
 // beginScan waits until no other scan is running, and returns the function that ends this scan. The caller
@@ -91,6 +94,7 @@ func (t *spaceTracker) resetLocked() {
 	}
 	t.slots = nil
 	t.meters = nil
+	t.rankings = tagRankings{}
 }
 
 // commit commits the indexed batch b to db, and updates the cache and the meters.
@@ -100,7 +104,15 @@ func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, added newManifestS
 	if len(t.slots)+len(t.meters) > 0 && !t.accountForBatch(db, b, added) {
 		t.resetLocked()
 	}
-	return b.Commit(o)
+	if !t.rankings.isEmpty() && t.rankings.followBatch(db, b) != nil {
+		t.resetLocked()
+	}
+
+	err := b.Commit(o)
+	if err != nil {
+		t.resetLocked()
+	}
+	return err
 }
 
 // accountForBatch drops the cached spaces of the repositories that b changes, and adds their growth to the

@@ -201,6 +201,7 @@ func (s *State) open() error {
 	s.db = db
 	s.dbName = name
 	s.setMemState(l)
+	s.resumeMeters()
 	s.removeStaleDBs()
 	return nil
 }
@@ -465,6 +466,9 @@ func (s *State) Close() error {
 		return nil
 	}
 	s.wakeWaiters(errStateClosed)
+	if err := s.saveMeters(); err != nil {
+		s.log.Warn("cannot save the usage of quotas; the next start counts it again", "error", err)
+	}
 	err := cmp.Or(s.db.Close(), s.wal.err())
 	s.db = nil
 	s.cache.Unref()

@@ -118,8 +118,9 @@ type NameChange struct {
 // Page selects at most N items after Last, in byte order. A negative N selects the default page
 // size.
 type Page struct {
-	Last string
-	N    int
+	Last  string
+	N     int
+	Scope Scope // only for lists of repositories
 }
 
 // Freshness tells how far a read may lag behind the leader. The zero value means that the read is

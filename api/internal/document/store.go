@@ -20,10 +20,10 @@ type meshStore struct {
 	catalog *metadata.Catalog
 }
 
-// ListRepositories returns the names in this node's replica.
-func (s meshStore) ListRepositories() (names []string, err error) {
+// ListRepositories returns the names in the pattern's scope, from this node's replica.
+func (s meshStore) ListRepositories(pattern string) (names []string, err error) {
 	err = s.catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) error {
+		return view.EachRepositoryIn(metadata.NewScope(pattern), func(repo string) error {
 			names = append(names, repo)
 			return nil
 		})
@@ -64,7 +64,7 @@ func (s catalogStore) Change(ctx context.Context, actor string, changes ...setti
 }
 
 // ListRepositories implements settings.Store. A SettingsCatalog does not know them.
-func (catalogStore) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (catalogStore) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func toCatalogChanges(changes []settings.Change) []metadata.Change {
 	converted := make([]metadata.Change, len(changes))

@@ -30,7 +30,7 @@ type mesh struct {
 	onChange func() // runs once, before the next commit
 }
 
-func (*mesh) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (*mesh) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (m *mesh) Version() uint64 { return m.version }
 

@@ -84,12 +84,12 @@ func (s Set) FindImages(view *metadata.TagView) (Images, error) {
 		if found.Has(image.Repository, image.Digest) {
 			continue
 		}
-		relations, err := view.Relations(image.Repository, image.Digest)
+		ties, err := view.Holders(image.Repository, image.Digest)
 		if err != nil {
 			return Images{}, err
 		}
-		found.tags[image] = relations.Tags
-		for _, parent := range relations.Parents {
+		found.tags[image] = ties.Tags
+		for _, parent := range ties.Parents {
 			queue = append(queue, oci.ImageID{Repository: image.Repository, Digest: parent})
 		}
 	}

@@ -17,7 +17,10 @@ import (
 // Catalog is the part of metadata.Catalog that a Service uses.
 type Catalog interface {
 	Sync(ctx context.Context) error
-	ImagesAfter(ctx context.Context, repo string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
+	ImagesAfter(
+		ctx context.Context, scope metadata.Scope, repo string, after digest.Digest,
+		visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool,
+	) error
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)

@@ -133,7 +133,7 @@ func (r *registry) nameOf(d digest.Digest) string {
 func (r *registry) list(repo string) (rows []string, pages int) {
 	r.t.Helper()
 	for after := ""; pages == 0 || after != ""; pages++ {
-		page, err := r.ListBroken(r.t.Context(), func(name string) bool { return repo == "" || name == repo }, after)
+		page, err := r.ListBroken(r.t.Context(), metadata.Scope{}, func(name string) bool { return repo == "" || name == repo }, after)
 		r.must(err)
 		for _, b := range page.Images {
 			rows = append(rows, strings.TrimSpace(fmt.Sprintf("%s:%.7s %s %d+%d %s %s",
@@ -203,7 +203,7 @@ func TestList(t *testing.T) {
 		check("signed", "signed: referrer 1+0 -", "signed:fixed f1 1+0 - immutable", "signed:sha256- sig 1+0 - signature")
 		check("docker.io/app", "docker.io/app:latest m1 1+0 - mirrored")
 
-		if _, err := r.ListBroken(ctx, nil, "app@latest"); !errors.Is(err, oci.ErrUnsupported) {
+		if _, err := r.ListBroken(ctx, metadata.Scope{}, nil, "app@latest"); !errors.Is(err, oci.ErrUnsupported) {
 			t.Errorf("a wrong cursor: %v", err)
 		}
 	})

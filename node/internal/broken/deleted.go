@@ -116,12 +116,12 @@ func (s *Service) findTagged(repo string, queue []digest.Digest) (tagged []diges
 				continue
 			}
 			visited[queue[0]] = true
-			relations, err := view.Relations(repo, queue[0])
+			ties, err := view.Holders(repo, queue[0])
 			if err != nil && !oci.IsManifestUnknown(err) {
 				return err
 			}
-			queue = append(queue, relations.Parents...)
-			if len(relations.Tags) > 0 {
+			queue = append(queue, ties.Parents...)
+			if len(ties.Tags) > 0 {
 				tagged = append(tagged, queue[0])
 			}
 		}

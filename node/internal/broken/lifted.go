@@ -40,7 +40,7 @@ func (s *Service) listRecalledTags(causes []digest.Digest) (staying, following [
 	}
 	byRepo := map[string]map[string][]metadata.TagMove{}
 	err = s.Catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) (err error) {
+		return view.EachRepositoryIn(recall.NewScope(pins), func(repo string) (err error) {
 			name := oci.Components(repo)
 			if slices.ContainsFunc(pins, func(pin recall.SitePin) bool { return pin.SelectsRepository(name) }) {
 				byRepo[repo], err = view.MovedTags(repo)

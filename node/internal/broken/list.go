@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // A page ends at the first of these limits.
@@ -24,9 +25,9 @@ const (
 const syncTimeout = 2 * time.Second
 
 // ListBroken implements api.BrokenImages.
-func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool, after string) (admin.BrokenList, error) {
+func (s *Service) ListBroken(ctx context.Context, scope metadata.Scope, matches func(repo string) bool, after string) (admin.BrokenList, error) {
 	list := admin.BrokenList{Images: []admin.BrokenImage{}, Degraded: !s.catchUp(ctx)}
-	images, next, err := s.readPage(ctx, matches, after)
+	images, next, err := s.readPage(ctx, scope, matches, after)
 	if err == nil {
 		err = s.countDamage(ctx, images)
 	}
@@ -73,7 +74,7 @@ func (i *image) cursor() string { return i.repo + "@" + i.digest.String() }
 
 // readPage returns the page of images that follows the cursor after, with their parts. It omits the untagged
 // children of an index, because the index represents them. next is "" on the last page.
-func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, after string) (images []*image, next string, err error) {
+func (s *Service) readPage(ctx context.Context, scope metadata.Scope, matches func(repo string) bool, after string) (images []*image, next string, err error) {
 	repo, last, _ := strings.Cut(after, "@")
 	if after != "" && (oci.CheckName(repo) != nil || digest.Digest(last).Validate() != nil) {
 		return nil, "", oci.ErrUnsupported.Because("after must be the value of next from the previous page")
@@ -82,7 +83,7 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 	parts := 0
 	began := time.Now()
 	var readErr error
-	err = s.Catalog.ImagesAfter(ctx, repo, digest.Digest(last), matches, func(repo string, d digest.Digest, tags []string) bool {
+	err = s.Catalog.ImagesAfter(ctx, scope, repo, digest.Digest(last), matches, func(repo string, d digest.Digest, tags []string) bool {
 		i := &image{repo: repo, digest: d, tags: tags}
 		var parents []digest.Digest // includes d itself
 		if len(tags) == 0 {

@@ -314,7 +314,7 @@ func TestBrokenTagsReturnTogetherForAnOlderClient(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1+c1 a2+b2+c2 lose:a2 lose:b2")
-		list, err := l.ListBroken(t.Context(), func(string) bool { return true }, "")
+		list, err := l.ListBroken(t.Context(), metadata.Scope{}, func(string) bool { return true }, "")
 		l.must(err)
 		want := admin.Rollback{Repository: "c", Tag: "stable", From: l.digests["c2"], To: l.digests["c1"], Plan: list.Images[1].Plan}
 		if !slices.Equal(list.Together, []admin.Rollback{want}) {

@@ -184,7 +184,7 @@ func (k *Keeper) holdsDigest(d digest.Digest) bool {
 // FindReasons returns why the manifest d must stay: its own reasons, and then those of the images of which it is
 // a platform or an attachment. It returns none for a manifest that does not exist.
 func (k *Keeper) FindReasons(d digest.Digest, c Criteria) (all []Finding, _ error) {
-	isWhole, err := k.visitOwners(d, func(image digest.Digest, m metadata.Relations, ownTags []metadata.TagDetails) error {
+	isWhole, err := k.visitOwners(d, func(image digest.Digest, m metadata.Holders, ownTags []metadata.TagDetails) error {
 		own, err := k.findOwnReasons(image, m, ownTags, c)
 		for _, f := range own {
 			if image != d {
@@ -202,7 +202,7 @@ func (k *Keeper) FindReasons(d digest.Digest, c Criteria) (all []Finding, _ erro
 
 // IsPartOf reports whether the manifest d is image, or one of its platforms or attachments.
 func (k *Keeper) IsPartOf(d, image digest.Digest) (isPart bool, _ error) {
-	isWhole, err := k.visitOwners(d, func(owner digest.Digest, _ metadata.Relations, _ []metadata.TagDetails) error {
+	isWhole, err := k.visitOwners(d, func(owner digest.Digest, _ metadata.Holders, _ []metadata.TagDetails) error {
 		isPart = isPart || owner == image
 		return nil
 	})
@@ -211,7 +211,7 @@ func (k *Keeper) IsPartOf(d, image digest.Digest) (isPart bool, _ error) {
 
 // visitOwners calls visit for d, and for each stored manifest of which it is a platform or an attachment. ownTags
 // are the tags that do not attach the manifest to a stored image. isWhole is false at maxImagesPerSearch.
-func (k *Keeper) visitOwners(d digest.Digest, visit func(d digest.Digest, m metadata.Relations, ownTags []metadata.TagDetails) error) (isWhole bool, _ error) {
+func (k *Keeper) visitOwners(d digest.Digest, visit func(d digest.Digest, m metadata.Holders, ownTags []metadata.TagDetails) error) (isWhole bool, _ error) {
 	isSeen := map[digest.Digest]bool{"": true} // "" stands for no subject
 	for queue := []digest.Digest{d}; len(queue) > 0; queue = queue[1:] {
 		d = queue[0]
@@ -222,7 +222,7 @@ func (k *Keeper) visitOwners(d digest.Digest, visit func(d digest.Digest, m meta
 		if len(isSeen) > maxImagesPerSearch {
 			return false, nil
 		}
-		m, err := k.view.Relations(k.repo, d)
+		m, err := k.view.Holders(k.repo, d)
 		if errors.Is(err, oci.ErrManifestUnknown) {
 			continue
 		} else if err != nil {
@@ -248,7 +248,7 @@ func (k *Keeper) visitOwners(d digest.Digest, visit func(d digest.Digest, m meta
 }
 
 // findOwnReasons returns the reasons of the manifest d itself, strongest first.
-func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags []metadata.TagDetails, c Criteria) (own []Finding, _ error) {
+func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Holders, ownTags []metadata.TagDetails, c Criteria) (own []Finding, _ error) {
 	add := func(f Finding) {
 		if f.Reason != "" && !slices.Contains(own, f) {
 			own = append(own, f)

@@ -142,7 +142,7 @@ func (p Protection) checkNotListed(view *metadata.TagView, repo, name string, ma
 			continue
 		}
 		seen[d] = true
-		m, err := view.Relations(repo, d)
+		m, err := view.Holders(repo, d)
 		if errors.Is(err, oci.ErrManifestUnknown) {
 			continue
 		} else if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // ListSiteImages returns the images that the pins for sites select, and those to which one recall would return.
@@ -20,7 +21,7 @@ func (s *Source) ListSiteImages() (map[oci.ImageID]bool, error) {
 	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), func(pin Pin) bool { return !pin.IsForSites })
 	images := map[oci.ImageID]bool{}
 	return images, s.catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) error {
+		return view.EachRepositoryIn(recall.NewScope(p.SitePins), func(repo string) error {
 			k, err := p.NewKeeper(view, repo)
 			if err != nil {
 				return err

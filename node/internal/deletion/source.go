@@ -62,7 +62,7 @@ func (s *Source) FindAttachmentReason(
 ) (found Finding, err error) {
 	err = s.askKeeper(repo, own, func(k *Keeper) error {
 		isRevoked := false
-		_, err := k.visitOwners(subject, func(_ digest.Digest, _ metadata.Relations, ownTags []metadata.TagDetails) error {
+		_, err := k.visitOwners(subject, func(_ digest.Digest, _ metadata.Holders, ownTags []metadata.TagDetails) error {
 			isRevoked = isRevoked || slices.ContainsFunc(ownTags, func(tag metadata.TagDetails) bool { return isAtOrigin(tag.Name) })
 			return nil
 		})

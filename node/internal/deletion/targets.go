@@ -134,12 +134,8 @@ func (p *repoPlan) addTarget(ctx context.Context, i int, target admin.DeletionTa
 // selectTags selects a tag, or the tags of a pattern. A pattern selects attachment tags only if it
 // begins like one, so that "*" leaves the signatures with their images.
 func (p *repoPlan) selectTags(target int, pattern string) error {
-	selector, err := oci.NewSelector(nil, []string{pattern})
-	if err != nil {
-		return err
-	}
 	isPattern := strings.Contains(pattern, "*")
-	tags, err := p.view.Tags(p.repo, selector.TagPrefix(), func(tag string) bool { return selector.SelectsTag(tag, "") })
+	tags, err := p.listMatchingTags(pattern)
 	if err != nil {
 		return err
 	} else if len(tags) == 0 {
@@ -155,6 +151,22 @@ func (p *repoPlan) selectTags(target int, pattern string) error {
 		}
 	}
 	return nil
+}
+
+func (p *repoPlan) listMatchingTags(pattern string) ([]metadata.TagDetails, error) {
+	if !strings.Contains(pattern, "*") { // a scan for v1 would also pass v10 to v19999
+		tag, err := p.view.Tag(p.repo, pattern)
+		if err != nil || tag.Name == "" {
+			return nil, err
+		}
+		return []metadata.TagDetails{tag}, nil
+	}
+
+	selector, err := oci.NewSelector(nil, []string{pattern})
+	if err != nil {
+		return nil, err
+	}
+	return p.view.Tags(p.repo, selector.TagPrefix(), func(tag string) bool { return selector.SelectsTag(tag, "") })
 }
 
 // selectUntagged returns the untagged images that are old enough, and counts the others.
@@ -280,7 +292,7 @@ func (p *repoPlan) checkNoParentStays(d digest.Digest) error {
 	if i < 0 {
 		return nil
 	}
-	index, err := p.view.Relations(p.repo, parents[i])
+	index, err := p.view.Holders(p.repo, parents[i])
 	if err != nil {
 		return err
 	}
@@ -306,7 +318,7 @@ func (p *repoPlan) countKeptTags() error {
 	for _, selected := range p.selectedTags {
 		result := &p.results[selected.target]
 		if _, isCounted := kept[result.Digest]; !isCounted && result.Digest != "" {
-			image, err := p.view.Relations(p.repo, result.Digest)
+			image, err := p.view.Holders(p.repo, result.Digest)
 			if err != nil {
 				return err
 			}

@@ -41,10 +41,13 @@ type Repository struct {
 	Fallback []sitelist.Image
 }
 
-// Evaluate returns a result for each of pins, from one pass over the repositories. No pin selects the repository withheld.
+// Evaluate returns a result for each of pins, from one pass over the repositories that they may select. No pin
+// selects the repository withheld.
 func Evaluate(ctx context.Context, view *metadata.TagView, blocked block.Images, withheld string, pins []Pin) (results []*Result, _ error) {
+	var evaluated []*Pin
 	for _, pin := range pins {
 		p := &Result{Pin: pin}
+		evaluated = append(evaluated, &p.Pin)
 		p.withheld = oci.Components(withheld)
 		results = append(results, p)
 		if blocked.IsZero() || p.isAdHoc {
@@ -58,7 +61,7 @@ func Evaluate(ctx context.Context, view *metadata.TagView, blocked block.Images,
 		}
 	}
 	timelines := &timelineCache{}
-	err := view.EachRepository(func(repo string) error {
+	err := view.EachRepositoryIn(newScope(evaluated...), func(repo string) error {
 		name := oci.Components(repo)
 		reader := repoReader{view: view, repo: repo, blocked: blocked, timelines: timelines}
 		for _, p := range results {
@@ -128,27 +131,30 @@ func (r *repoReader) listTagsToCopy(p *Pin) ([]metadata.TagDetails, error) {
 	if p.named != nil {
 		return r.listNamedTags(p.named[r.repo])
 	}
-	matching, err := r.view.Tags(r.repo, p.selector.TagPrefix(), p.selector.MatchesTag)
-	if err != nil {
-		return nil, err
-	}
 	hasManifest := func(d digest.Digest) (bool, error) { return r.view.HasManifest(r.repo, d) }
-	var releases, digestNamed, strays []metadata.TagDetails
-	for _, tag := range matching {
+	releases, digestNamed := r.newRanking(p), r.newRanking(p)
+	var strays []metadata.TagDetails
+	err := r.view.EachTag(r.repo, p.selector.TagPrefix(), p.selector.MatchesTag, func(tag metadata.TagDetails) error {
 		switch isCopied, err := p.selector.CopiesTag(tag.Name, tag.Digest, hasManifest); {
 		case err != nil:
-			return nil, err
+			return err
 		case !isCopied:
 		case oci.AttachedTo(tag.Name) == "":
-			releases = append(releases, tag)
+			releases.add(tag)
 		case p.selector.SelectsTag(tag.Name, tag.Digest):
-			digestNamed = append(digestNamed, tag)
+			digestNamed.add(tag)
 		default:
 			strays = append(strays, tag)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
+
+	slices.SortFunc(strays, compareNames)
 	companions, err := r.listCompanions(p, 0)
-	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays, companions), err
+	return slices.Concat(releases.keepNewestUnblocked(), digestNamed.keepNewestUnblocked(), strays, companions), err
 }
 
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is

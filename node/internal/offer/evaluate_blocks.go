@@ -9,7 +9,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
-	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // isBlocked reports whether the tag's image is blocked for one of the platforms of p.
@@ -34,26 +33,6 @@ func (r *repoReader) listOrphanedBlocks(tags []metadata.TagDetails) (orphaned []
 		}
 	}
 	return orphaned, nil
-}
-
-// keepNewestUnblocked is keepNewest, and adds an earlier tag for each that is blocked. A block thus takes no tag from
-// a list. The repositories of a pin that switches together all go back to the version before a blocked one.
-func (r *repoReader) keepNewestUnblocked(p *Pin, tags []metadata.TagDetails) []metadata.TagDetails {
-	kept := keepNewest(tags, p.Newest)
-	if len(kept) == len(tags) {
-		return kept
-	}
-	var isBlockedElsewhere map[string]bool
-	if p.Together {
-		isBlockedElsewhere = r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.SelectsRepository(oci.Components(repo)) })
-	}
-	takesNoRank := func(tag metadata.TagDetails) bool { return isBlockedElsewhere[tag.Name] || r.isBlocked(p, tag) }
-	if !slices.ContainsFunc(kept, takesNoRank) {
-		return kept
-	}
-	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
-	slices.SortFunc(all, recall.CompareNewestFirst)
-	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
 }
 
 // listTagsAndFallback returns the tags that p would select without blocks, and those that it adds because of them.

@@ -22,12 +22,12 @@ func (r *repoReader) listNamedTags(names []admin.ImageName) (tags []metadata.Tag
 			}
 		}
 		if name.Tag != "" {
-			found, err := r.view.Tags(r.repo, name.Tag, func(tag string) bool { return tag == name.Tag })
+			found, err := r.view.Tag(r.repo, name.Tag)
 			if err != nil {
 				return nil, err
 			}
-			if len(found) > 0 && (name.Digest == "" || name.Digest == found[0].Digest) {
-				tags = append(tags, found[0])
+			if found.Name != "" && (name.Digest == "" || name.Digest == found.Digest) {
+				tags = append(tags, found)
 			}
 		}
 	}

@@ -60,7 +60,7 @@ func (c *timelineCache) load(p *Pin, view *metadata.TagView, blocked block.Image
 func (p *Pin) loadTimeline(view *metadata.TagView, blocked block.Images) (recall.Timeline, error) {
 	t := recall.Timeline{}
 	var beforeOrphans []*recall.Version
-	err := view.EachRepository(func(repo string) error {
+	err := view.EachRepositoryIn(newScope(p), func(repo string) error {
 		if !p.SelectsRepository(oci.Components(repo)) {
 			return nil
 		}

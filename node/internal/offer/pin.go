@@ -96,6 +96,20 @@ func (p *Pin) ListRepositoryPatterns() []string {
 	return slices.Collect(maps.Keys(p.named))
 }
 
+// listPatternsOfAllVersions is ListRepositoryPatterns, with the repositories of the loaded earlier versions of a list.
+func (p *Pin) listPatternsOfAllVersions() []string {
+	return slices.AppendSeq(p.ListRepositoryPatterns(), maps.Keys(p.lines))
+}
+
+// newScope returns the scope of the repositories that one of pins may select.
+func newScope(pins ...*Pin) metadata.Scope {
+	var patterns []string
+	for _, p := range pins {
+		patterns = append(patterns, p.listPatternsOfAllVersions()...)
+	}
+	return metadata.NewScope(patterns...)
+}
+
 // Delete stages the removal of a pin, and of the earlier versions of its list.
 func Delete(plan *settings.Plan, p admin.SitePin) error {
 	return cmp.Or(NewPinTable(nil).Delete(plan, RowID(p)), versionTable().Delete(plan, RowID(p)))

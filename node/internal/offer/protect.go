@@ -47,6 +47,7 @@ func (p *Pin) ToRecallPin() recall.SitePin {
 	return recall.SitePin{
 		Sites: p.Selector().String(), IsTogether: p.Together, SelectsRepository: p.SelectsRepository, MatchesTag: p.matchesTag,
 		Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms(), OffersImage: p.offersImage,
+		Patterns: p.listPatternsOfAllVersions(),
 	}
 }
 

@@ -40,7 +40,7 @@ func (p Pin) ReadReleases(view *metadata.TagView, mayList func(repo string) bool
 func (p *Pin) readNewestReleases(view *metadata.TagView, mayList func(repo string) bool) (Releases, error) {
 	versions := map[recall.Tag][]*recall.Version{} // oldest first
 	moves := map[recall.Tag][]metadata.TagMove{}
-	err := view.EachRepository(func(repo string) error {
+	err := view.EachRepositoryIn(newScope(p), func(repo string) error {
 		if !p.SelectsRepository(oci.Components(repo)) || !mayList(repo) {
 			return nil
 		}
@@ -172,13 +172,13 @@ func ReadMoves(view *metadata.TagView, repo, tag string) ([]metadata.TagMove, er
 	if err != nil || len(moves) > 0 {
 		return moves, err
 	}
-	found, err := view.Tags(repo, tag, func(name string) bool { return name == tag })
-	if err != nil || len(found) == 0 {
+	found, err := view.Tag(repo, tag)
+	if err != nil || found.Name == "" {
 		return nil, err
 	}
 	replayed, err := view.MovedTags(repo) // below feature level 9, only the history has the moves
 	if len(replayed[tag]) > 0 {
 		return replayed[tag], err
 	}
-	return []metadata.TagMove{{Digest: found[0].Digest}}, err
+	return []metadata.TagMove{{Digest: found.Digest}}, err
 }

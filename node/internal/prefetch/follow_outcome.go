@@ -155,7 +155,7 @@ func (s *Service) storedTagsOfPins(ctx context.Context, pins []pin) (map[followR
 	}
 	lastRepo := ""
 	candidates := []int(nil)
-	err := s.cfg.Catalog.Images(ctx, func(repo string) bool { return len(pinsOf(repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
+	err := s.cfg.Catalog.ImagesIn(ctx, newScope(following), func(repo string) bool { return len(pinsOf(repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
 		if repo != lastRepo {
 			lastRepo, candidates = repo, pinsOf(repo)
 		}
@@ -202,7 +202,7 @@ func (s *Service) fingerprintContents(ctx context.Context, p pin) (string, error
 	for _, image := range required {
 		contents[repoTag{image.repo, image.digest.String()}] = image.digest
 	}
-	err = s.cfg.Catalog.Images(ctx, func(repo string) bool { return len(pinsOfRepo(pins, repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
+	err = s.cfg.Catalog.ImagesIn(ctx, newScope(pins), func(repo string) bool { return len(pinsOfRepo(pins, repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
 		for _, tag := range tags {
 			if p.coversTag(tag) && contents[repoTag{repo, d.String()}] != "" {
 				contents[repoTag{repo, tag}] = d

@@ -25,7 +25,7 @@ func (offlineRepo) OnlineRepos(string) func(string) bool { return nil }
 
 func (offlineRepo) Names() func(string) bool { return func(string) bool { return true } }
 
-func (r offlineRepo) Images(_ context.Context, _ func(string) bool, fn func(string, digest.Digest, []string) bool) error {
+func (r offlineRepo) ImagesIn(_ context.Context, _ metadata.Scope, _ func(string) bool, fn func(string, digest.Digest, []string) bool) error {
 	for d, tags := range r.homes {
 		fn("app", d, tags)
 	}

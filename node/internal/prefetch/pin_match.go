@@ -281,7 +281,7 @@ func (s *Service) requiredImages(ctx context.Context, pins []pin) (required []re
 	}
 	var candidates []requiredImage
 	isMirrored := s.cfg.Mirror.Names() // before Images, whose lock a read of the settings would wait for
-	err = s.cfg.Catalog.Images(ctx, func(repo string) bool {
+	err = s.cfg.Catalog.ImagesIn(ctx, newScope(pins), func(repo string) bool {
 		return isMirrored(repo) && len(pinsOfRepo(pins, repo)) > 0
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		candidates = append(candidates, requiredImage{repo: repo, digest: d, tags: slices.Clone(tags)})
@@ -313,4 +313,13 @@ func (s *Service) MatchZonePins(repo string) (func(references []string) []admin.
 		}
 		return pins
 	}, nil
+}
+
+// newScope returns the scope of the repositories that one of pins may select.
+func newScope(pins []pin) metadata.Scope {
+	var patterns []string
+	for _, p := range pins {
+		patterns = append(patterns, p.resolvedRepo)
+	}
+	return metadata.NewScope(patterns...)
 }

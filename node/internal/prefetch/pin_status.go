@@ -170,7 +170,7 @@ func (c *pinCheck) countImages(ctx context.Context) error {
 	}
 	lastRepo := ""
 	candidates := []int(nil)
-	err := c.cfg.Catalog.Images(ctx, func(repo string) bool {
+	err := c.cfg.Catalog.ImagesIn(ctx, newScope(c.pins), func(repo string) bool {
 		return len(pinsOfRepo(c.pins, repo)) > 0
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		if repo != lastRepo {

@@ -82,8 +82,8 @@ func (z *twoZones) Members() (members []metadata.Member) {
 
 func (z *twoZones) Sync(context.Context) error { return z.errorOf("Sync") }
 
-func (z *twoZones) Images(ctx context.Context, sees func(string) bool, fn func(string, digest.Digest, []string) bool) error {
-	return cmp.Or(z.errorOf("Images"), z.Catalog.Images(ctx, sees, fn))
+func (z *twoZones) ImagesIn(ctx context.Context, scope metadata.Scope, sees func(string) bool, fn func(string, digest.Digest, []string) bool) error {
+	return cmp.Or(z.errorOf("Images"), z.Catalog.ImagesIn(ctx, scope, sees, fn))
 }
 
 // Wanted returns short pages.

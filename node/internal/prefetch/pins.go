@@ -253,7 +253,7 @@ func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings
 	if p.Platform != "" {
 		plan.Warnf("platforms select only what is fetched from an upstream, and %s names none: the zone stores all platforms", unmatched[0].Repo)
 	}
-	err = k.s.cfg.Catalog.Images(ctx, func(repo string) bool {
+	err = k.s.cfg.Catalog.ImagesIn(ctx, newScope(unmatched), func(repo string) bool {
 		return len(pinsOfRepo(unmatched, repo)) > 0
 	}, func(repo string, d digest.Digest, tags []string) bool {
 		name := oci.Components(repo)

@@ -31,7 +31,10 @@ type Catalog interface {
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
-	Images(ctx context.Context, sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
+	ImagesIn(
+		ctx context.Context, scope metadata.Scope,
+		sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool,
+	) error
 	SpaceOf(ctx context.Context, repo string) (metadata.Space, error)
 	HomesWithDigests(ds []digest.Digest, see func(i int, repo, tag string) metadata.Look) error
 	Parts(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error)

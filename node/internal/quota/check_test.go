@@ -244,7 +244,7 @@ func (c unreadableCatalog) BlobHere(string, digest.Digest) (metadata.Blob, error
 	return metadata.Blob{}, cmp.Or[error](c.linkErr, oci.ErrBlobUnknown)
 }
 
-func (c unreadableCatalog) EachSpace(context.Context, func(string) bool, func(string, metadata.Space)) error {
+func (c unreadableCatalog) EachSpace(context.Context, metadata.Scope, func(string) bool, func(string, metadata.Space)) error {
 	return c.spaceErr
 }
 

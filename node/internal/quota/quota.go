@@ -19,8 +19,8 @@ import (
 
 // Catalog is the part of metadata.Catalog that quotas read.
 type Catalog interface {
-	NewMeter(match func(repo string) bool) *metadata.Meter
-	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
+	NewMeter(patterns ...string) *metadata.Meter
+	EachSpace(ctx context.Context, scope metadata.Scope, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 }
@@ -32,7 +32,7 @@ type Config struct {
 	ParseSize func(text string) (int64, error) // parses a size such as 500GiB
 	Log       *slog.Logger
 	// SumEarlierReleases returns what pins keep for rollbacks in the repositories that match accepts. It is optional.
-	SumEarlierReleases func(ctx context.Context, match func(repo string) bool) (admin.EarlierReleases, error)
+	SumEarlierReleases func(ctx context.Context, scope metadata.Scope, match func(repo string) bool) (admin.EarlierReleases, error)
 }
 
 // Service stores and enforces the quotas. It is safe for concurrent use.
@@ -42,6 +42,7 @@ type Service struct {
 	refusals  atomic.Int64
 	reserved  reservations
 	blobSizes *lru.Cache[digest.Digest, int64] // successive images share most layers
+	countDue  chan struct{}
 }
 
 const maxCachedSizes = 4096
@@ -49,7 +50,20 @@ const maxCachedSizes = 4096
 // New returns a Service.
 func New(cfg Config) *Service {
 	blobSizes, _ := lru.New[digest.Digest, int64](maxCachedSizes)
-	return &Service{cfg: cfg, blobSizes: blobSizes}
+	s := &Service{cfg: cfg, blobSizes: blobSizes, countDue: make(chan struct{}, 1)}
+	s.requestCount()
+	return s
+}
+
+// CountDue returns a channel that receives when StartMeters should run: at the start, and when this node has
+// noticed a new quota.
+func (s *Service) CountDue() <-chan struct{} { return s.countDue }
+
+func (s *Service) requestCount() {
+	select {
+	case s.countDue <- struct{}{}:
+	default:
+	}
 }
 
 // quota is a stored quota with its compiled patterns.
@@ -62,6 +76,8 @@ type quota struct {
 func (q *quota) covers(repo string) bool {
 	return q.selector.SelectsRepository(oci.Components(repo))
 }
+
+func (q *quota) scope() metadata.Scope { return metadata.NewScope(q.Repositories...) }
 
 // currentQuotas returns the quotas in this node's replica, sorted by name.
 func (s *Service) currentQuotas() ([]*quota, error) {
@@ -90,7 +106,8 @@ func (s *Service) assignMeters(quotas, previous []*quota) {
 	for _, q := range quotas {
 		q.meter = unused[q.Name()]
 		if q.meter == nil {
-			q.meter = s.cfg.Catalog.NewMeter(q.covers)
+			q.meter = s.cfg.Catalog.NewMeter(q.Repositories...)
+			s.requestCount()
 		}
 		delete(unused, q.Name())
 	}

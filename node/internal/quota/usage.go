@@ -46,7 +46,7 @@ func (s *Service) listUsage(ctx context.Context, isWanted func(*quota) bool) (li
 func (s *Service) measureUsage(ctx context.Context, q *quota) (u admin.QuotaUsage, err error) {
 	u.Quota = q.Quota
 	u.CoversMirrors = upstreams.MayMatchMirrored(s.cfg.Settings, q.Repositories)
-	err = s.cfg.Catalog.EachSpace(ctx, q.covers, func(_ string, space metadata.Space) { u.UntaggedBytes += space.UntaggedBytes })
+	err = s.cfg.Catalog.EachSpace(ctx, q.scope(), q.covers, func(_ string, space metadata.Space) { u.UntaggedBytes += space.UntaggedBytes })
 	if err == nil {
 		u.UsedBytes, err = q.meter.Bytes(ctx)
 	}
@@ -61,7 +61,7 @@ func (s *Service) sumEarlierReleases(ctx context.Context, q *quota) (none admin.
 	if s.cfg.SumEarlierReleases == nil {
 		return none
 	}
-	sum, err := s.cfg.SumEarlierReleases(ctx, q.covers)
+	sum, err := s.cfg.SumEarlierReleases(ctx, q.scope(), q.covers)
 	if err != nil {
 		s.cfg.Log.Debug("cannot measure the earlier releases of a quota", "quota", q.Name(), "error", err)
 		return none

@@ -27,6 +27,7 @@ type SitePin struct {
 	Sites             string        // the selector, such as shop-*
 	Platforms         []v1.Platform // empty for all
 	IsTogether        bool
+	Patterns          []string // match at least the selected repositories; nil if they are not known
 	SelectsRepository func(name []string) bool
 	MatchesTag        func(Tag) bool // for a tag of a selected repository
 	// OffersImage is false if the pin names a matching tag only with other digests, in all versions of its list. It may be nil.
@@ -35,9 +36,21 @@ type SitePin struct {
 	FindListReturn func(view *metadata.TagView, cause digest.Digest) (ListReturn, error)
 }
 
+// NewScope returns the scope of the repositories that one of pins may select.
+func NewScope(pins []SitePin) metadata.Scope {
+	var patterns []string
+	for _, pin := range pins {
+		if pin.Patterns == nil {
+			return metadata.Scope{}
+		}
+		patterns = append(patterns, pin.Patterns...)
+	}
+	return metadata.NewScope(patterns...)
+}
+
 // View reads one state of the tags. metadata.TagView implements it.
 type View interface {
-	EachRepository(fn func(repo string) error) error
+	EachRepositoryIn(scope metadata.Scope, fn func(repo string) error) error
 	MovedTags(repo string) (map[string][]metadata.TagMove, error)
 }
 
@@ -91,7 +104,7 @@ func (p *Planner) loadRepository(view View, repo string) error {
 // loadGroups adds a group for each distinct set of tags that one of pins selects.
 func (p *Planner) loadGroups(view View, pins []SitePin) error {
 	selected := make([][]Tag, len(pins))
-	err := view.EachRepository(func(repo string) error {
+	err := view.EachRepositoryIn(NewScope(pins), func(repo string) error {
 		name := oci.Components(repo)
 		for i, pin := range pins {
 			if !pin.SelectsRepository(name) {

@@ -22,7 +22,7 @@ type drawnHistory struct {
 
 var drawnTags = []Tag{{"a", "stable"}, {"b", "stable"}, {"c", "stable"}}
 
-func (drawnHistory) EachRepository(fn func(string) error) (err error) {
+func (drawnHistory) EachRepositoryIn(_ metadata.Scope, fn func(string) error) (err error) {
 	for i := 0; i < len(drawnTags) && err == nil; i++ {
 		err = fn(drawnTags[i].Repo)
 	}

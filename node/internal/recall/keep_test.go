@@ -63,7 +63,7 @@ func TestAPauseWithinAReleaseIsTheLastResort(t *testing.T) {
 // those of a restored repository, the steps tell nothing about other tags.
 type fullStacks int
 
-func (n fullStacks) EachRepository(fn func(string) error) (err error) {
+func (n fullStacks) EachRepositoryIn(_ metadata.Scope, fn func(string) error) (err error) {
 	for i := 1; i <= int(n) && err == nil; i++ {
 		err = fn(strings.Repeat("a", i))
 	}

@@ -30,7 +30,7 @@ func parseTag(word string) Tag {
 	return Tag{word[:1], "stable"}
 }
 
-func (v scriptView) EachRepository(fn func(string) error) (err error) {
+func (v scriptView) EachRepositoryIn(_ metadata.Scope, fn func(string) error) (err error) {
 	for _, repo := range slices.Sorted(maps.Keys(v)) {
 		err = cmp.Or(err, fn(repo))
 	}

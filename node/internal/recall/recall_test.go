@@ -17,7 +17,9 @@ import (
 // fixedView has the moves of the tag stable in the repositories a and b.
 type fixedView map[string][]metadata.TagMove
 
-func (fixedView) EachRepository(fn func(string) error) error { return errors.Join(fn("a"), fn("b")) }
+func (fixedView) EachRepositoryIn(_ metadata.Scope, fn func(string) error) error {
+	return errors.Join(fn("a"), fn("b"))
+}
 
 func (v fixedView) MovedTags(repo string) (map[string][]metadata.TagMove, error) {
 	return map[string][]metadata.TagMove{"stable": v[repo]}, nil

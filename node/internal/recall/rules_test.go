@@ -21,7 +21,7 @@ import (
 // tagsView has any number of tags in each repository.
 type tagsView map[Tag][]metadata.TagMove
 
-func (v tagsView) EachRepository(fn func(string) error) (err error) {
+func (v tagsView) EachRepositoryIn(_ metadata.Scope, fn func(string) error) (err error) {
 	repos := map[string]bool{}
 	for tag := range v {
 		repos[tag.Repo] = true

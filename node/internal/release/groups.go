@@ -114,7 +114,7 @@ func (r *reader) readMatchingTags(repoPattern, tagPattern string) (tagMoves, err
 		return nil, oci.ErrNameInvalid.Because("%v", err)
 	}
 	moves := tagMoves{}
-	return moves, r.view.EachRepository(func(repo string) error {
+	return moves, r.view.EachRepositoryIn(metadata.NewScope(repoPattern), func(repo string) error {
 		switch {
 		case !selector.SelectsRepository(oci.Components(repo)) || !r.viewer.MayList(repo):
 			return nil
@@ -190,7 +190,7 @@ func (r *reader) readGroupOf(tag recall.Tag) (tagGroup, error) {
 
 func (r *reader) addTagsOfPins(to tagMoves, pins []recall.SitePin, name string) error {
 	isSelected := func(tag recall.Tag) bool { return len(recall.ListSites(pins, tag)) > 0 }
-	return r.view.EachRepository(func(repo string) error {
+	return r.view.EachRepositoryIn(recall.NewScope(pins), func(repo string) error {
 		components := oci.Components(repo)
 		if !slices.ContainsFunc(pins, func(pin recall.SitePin) bool { return pin.SelectsRepository(components) }) {
 			return nil

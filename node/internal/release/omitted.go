@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/offer"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
@@ -76,7 +77,7 @@ func (r *reader) readDeletedTags(pattern groupPattern) (all []deletedTag, _ erro
 	if err != nil {
 		return nil, oci.ErrNameInvalid.Because("%v", err)
 	}
-	err = r.view.EachRepository(func(repo string) error {
+	err = r.view.EachRepositoryIn(metadata.NewScope(pattern.repo), func(repo string) error {
 		if !selector.SelectsRepository(oci.Components(repo)) || !r.viewer.MayList(repo) {
 			return nil
 		}

@@ -96,7 +96,7 @@ func (r *reader) refuseVersionedPins(request admin.RollbackRequest) error {
 	if err != nil {
 		return oci.ErrNameInvalid.Because("%v", err)
 	}
-	return r.view.EachRepository(func(repo string) error {
+	return r.view.EachRepositoryIn(metadata.NewScope(request.Repository), func(repo string) error {
 		name := oci.Components(repo)
 		if !pattern.Match(name) || !r.viewer.MayList(repo) {
 			return nil

@@ -223,7 +223,7 @@ func (s *Service) warnOfUnmatchedPatterns(p *settings.Plan, r *rule) error {
 	resolve.WarnIfUnmatched(p, r.Repositories...)
 	tags := slices.Clone(r.Tags)
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) error {
+		return view.EachRepositoryIn(metadata.NewScope(r.Repositories...), func(repo string) error {
 			if !r.selector.SelectsRepository(oci.Components(repo)) {
 				return nil
 			}

@@ -23,7 +23,7 @@ type Catalog interface {
 	Cluster() metadata.Cluster
 	LogTime() time.Time
 	SetTags(ctx context.Context, targets []metadata.TagTarget) error
-	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
+	EachSpace(ctx context.Context, scope metadata.Scope, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
 	ViewTags(fn func(*metadata.TagView) error) error
 	ConfirmedTime(ctx context.Context) (time.Time, error)
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)

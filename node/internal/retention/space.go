@@ -56,10 +56,10 @@ func (s *Service) MeasureEarlierReleases(ctx context.Context, repo string, space
 	return kept, err
 }
 
-// SumEarlierReleases is MeasureEarlierReleases for the repositories that match accepts, or for all if it is nil.
-func (s *Service) SumEarlierReleases(ctx context.Context, match func(repo string) bool) (sum admin.EarlierReleases, _ error) {
+// SumEarlierReleases is MeasureEarlierReleases for the repositories in scope that match accepts, or for all if it is nil.
+func (s *Service) SumEarlierReleases(ctx context.Context, scope metadata.Scope, match func(repo string) bool) (sum admin.EarlierReleases, _ error) {
 	var measureErr error
-	err := s.cfg.Catalog.EachSpace(ctx, match, func(repo string, space metadata.Space) {
+	err := s.cfg.Catalog.EachSpace(ctx, scope, match, func(repo string, space metadata.Space) {
 		if measureErr == nil {
 			var kept admin.EarlierReleases
 			kept, measureErr = s.MeasureEarlierReleases(ctx, repo, space)

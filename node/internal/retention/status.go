@@ -21,7 +21,7 @@ import (
 func (s *Service) RetentionStatus(ctx context.Context) (admin.RetentionStatus, error) {
 	status, current, err := s.loadStatus(ctx)
 	if err == nil && !current.isIdle() {
-		status.EarlierReleases, err = s.SumEarlierReleases(ctx, nil)
+		status.EarlierReleases, err = s.SumEarlierReleases(ctx, metadata.Scope{}, nil)
 	}
 	return status, err
 }

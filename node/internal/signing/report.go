@@ -100,8 +100,13 @@ func (v *Verifier) surveyTags(ctx context.Context, p policy, onProgress func(don
 }
 
 func (v *Verifier) listCoveredRepositories(ctx context.Context, p policy) (repos []string, err error) {
+	var patterns []string
+	for _, r := range p.rules {
+		patterns = append(patterns, r.Repositories...)
+	}
+
 	err = v.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) error {
+		return view.EachRepositoryIn(metadata.NewScope(patterns...), func(repo string) error {
 			name := oci.Components(repo)
 			if slices.ContainsFunc(p.rules, func(r rule) bool { return r.selector.SelectsRepository(name) }) {
 				repos = append(repos, repo)

@@ -233,15 +233,15 @@ func (s *search) readPushTimes(manifests []digest.Digest) map[digest.Digest]time
 	pushed := map[digest.Digest]time.Time{}
 	s.noteFailure(s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		for _, d := range manifests {
-			switch relations, err := view.Relations(s.repo, d); {
+			switch ties, err := view.Holders(s.repo, d); {
 			case oci.IsManifestUnknown(err):
 				pushed[d] = s.cfg.Now()
 			case err != nil:
 				return err
-			case len(relations.Tags) > 0:
-				pushed[d] = relations.Tags[0].Set
+			case len(ties.Tags) > 0:
+				pushed[d] = ties.Tags[0].Set
 			default:
-				pushed[d] = relations.UntaggedSince
+				pushed[d] = ties.UntaggedSince
 			}
 		}
 		return nil

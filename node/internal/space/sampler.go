@@ -17,7 +17,7 @@ const maxLargest = 20
 
 // Catalog is the part of metadata.Catalog that a Sampler reads.
 type Catalog interface {
-	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
+	EachSpace(ctx context.Context, scope metadata.Scope, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
 }
 
 // Sample is the space of all repositories at about one time.
@@ -62,7 +62,7 @@ func (s *Sampler) Refresh(ctx context.Context) {
 	}
 	s.sampledAt = time.Now()
 	sample := new(Sample)
-	if err := s.catalog.EachSpace(ctx, nil, sample.add); err != nil {
+	if err := s.catalog.EachSpace(ctx, metadata.Scope{}, nil, sample.add); err != nil {
 		sample = nil
 		if ctx.Err() == nil {
 			s.log.Warn("cannot measure the space of the repositories", "error", err)

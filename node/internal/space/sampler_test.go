@@ -13,7 +13,7 @@ import (
 // growingRepos is a catalog whose repository number i holds i bytes.
 type growingRepos int
 
-func (n growingRepos) EachSpace(_ context.Context, _ func(string) bool, fn func(string, metadata.Space)) error {
+func (n growingRepos) EachSpace(_ context.Context, _ metadata.Scope, _ func(string) bool, fn func(string, metadata.Space)) error {
 	for i := range int(n) {
 		fn(fmt.Sprint("r", i), metadata.Space{Bytes: int64(i), UntaggedImages: 1})
 	}

@@ -55,7 +55,7 @@ type memorySettings struct {
 	memoryMesh *memoryMesh
 }
 
-func (memorySettings) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (memorySettings) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (s memorySettings) Version() uint64            { return s.memoryMesh.version }
 func (s memorySettings) Sync(context.Context) error { return nil }

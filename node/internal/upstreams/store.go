@@ -240,6 +240,7 @@ func (s *Store) Delete(ctx context.Context, p *settings.Plan, spec admin.Upstrea
 // or "" if there is none. isIgnored may be nil, and is called without the metadata's lock.
 func (s *Store) findRepositoryIn(ctx context.Context, folder string, set Set, isIgnored func(repo string) bool) (string, error) {
 	for page := (metadata.Page{N: 100}); ; {
+		page.Scope = metadata.NewScope(folder + "/*")
 		list, err := s.cfg.Catalog.Repositories(ctx, page, func(repo string) bool {
 			return strings.HasPrefix(repo, folder+"/") && !set.byFolder[Wildcard].covers(repo)
 		})

@@ -1,6 +1,7 @@
 // Package imagecmd has the commands that list, tag and delete images, and those for their space and their events.
 //
-//	images.go            images, tags, history and tag
+//	images.go            images, history and tag
+//	tags.go              tags
 //	inspect.go           inspect, and downloads of attachments
 //	inspect_output.go    the text that inspect prints
 //	inspect_findings.go  the vulnerabilities that inspect and tags print

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -176,86 +175,6 @@ func applyOrder[T any](o listOrder, rows []T, sort func([]T, string)) {
 	if o.isReverse {
 		slices.Reverse(rows)
 	}
-}
-
-// TagsCommand builds the command "tags".
-func TagsCommand() *cobra.Command {
-	var r cli.Remote
-	var asJSON, showsAll bool
-	var order listOrder
-	c := &cobra.Command{
-		Use:   "tags IMAGE",
-		Short: "List the tags of a repository, newest first",
-		Long: `List the tags of a repository, newest first. SIGNATURE shows whether a signature is
-attached; it is not verified. The tags of signatures and attestations, such as
-sha256-HEX.sig, are listed only with --all or --json. If the mesh scans its images,
-FINDINGS counts the vulnerabilities of those that you may pull.`,
-		Example: `  flotilla tags team/app --sort size`,
-		Args:    cli.OneArgument("image"),
-		RunE: func(c *cobra.Command, args []string) error {
-			if err := order.check(); err != nil {
-				return err
-			}
-			i, err := frame.ParseImage(c.Context(), &r, args[0], frame.ToRead)
-			if err != nil {
-				return err
-			}
-			all, err := frame.FetchTagsNewestFirst(c.Context(), &r, i.Repo)
-			if err != nil {
-				return frame.ExplainMissingTag(c.Context(), &r, err, i)
-			}
-			if i.HasRef { // keep only the given tag, or the tags of the given digest
-				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return !i.MatchesTag(t) })
-			}
-			if i.HasRef && len(all.Tags) == 0 {
-				return frame.ExplainMissingTag(c.Context(), &r, errNoTag, i)
-			}
-			total := len(all.Tags)
-			if !asJSON && !showsAll && !i.HasRef {
-				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return oci.AttachedTo(t.Tag) != "" })
-			}
-			applyOrder(order, all.Tags, inspect.SortTags)
-			err = cli.PrintResult(c, asJSON, all, printTags)
-			if age := admin.DescribeOldestDatabase(all.Tags, time.Now()); age != "" && !asJSON {
-				fmt.Fprintln(c.ErrOrStderr(), "for the oldest of these scans, "+age)
-			}
-			if hidden := total - len(all.Tags); hidden > 0 {
-				fmt.Fprintf(c.ErrOrStderr(), "not listed without --all: %s of signatures and attestations\n", cli.Pluralize(hidden, "tag"))
-			}
-			return err
-		},
-	}
-	order.addFlags(c, inspect.ByPushed, inspect.ByName, inspect.BySize)
-	c.Flags().BoolVar(&showsAll, "all", false, "also list the tags of signatures and attestations")
-	r.AddFlags(c)
-	cli.AddJSONFlag(c, &asJSON)
-	return c
-}
-
-var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UNKNOWN", Message: "there is no such tag"}
-
-func printTags(out io.Writer, list admin.TagList) error {
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	heading := retentionHeading(list)
-	hasFindings := slices.ContainsFunc(list.Tags, func(t admin.TagInfo) bool { return t.Findings != nil })
-	fmt.Fprint(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+heading+"\tPULLED")
-	if hasFindings {
-		fmt.Fprint(w, "\tFINDINGS")
-	}
-	fmt.Fprintln(w)
-	for _, t := range list.Tags {
-		account := cmp.Or(t.Account, "-")
-		if heading != "" {
-			account += retentionCell(t)
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
-			formatKindAndSignature(t), cli.FormatLocalTime(t.Set), account+"\t"+formatDay(t.LastPull))
-		if hasFindings {
-			fmt.Fprint(w, "\t"+formatFindingsCell(t.Findings))
-		}
-		fmt.Fprintln(w)
-	}
-	return w.Flush()
 }
 
 // HistoryCommand builds the command "history".

@@ -36,7 +36,7 @@ func newMemorySettings() *memorySettings {
 
 func (*memorySettings) Sync(context.Context) error { return nil }
 
-func (*memorySettings) ListRepositories() ([]string, error) { return nil, errors.ErrUnsupported }
+func (*memorySettings) ListRepositories(string) ([]string, error) { return nil, errors.ErrUnsupported }
 
 func (m *memorySettings) Version() uint64 {
 	m.mu.Lock()
