@@ -90,5 +90,6 @@ func (s *State) resumeMeters() {
 		m.isCounted.Store(true)
 		s.space.meters = append(s.space.meters, m)
 	}
+	s.space.shared = sharedBlobs{}
 	s.space.unclaimed = slices.Clone(s.space.meters)
 }

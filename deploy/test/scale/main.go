@@ -2,9 +2,11 @@
 // node, measures garbage collection, the periodic pass and the idle node, and then lets a second node
 // join. It needs Linux, and is run by deploy/test/bench/scale.sh.
 //
-//	scale -dir DIRECTORY [-images 20000,200000] [-copies 60000] [LABEL=BINARY] LABEL=BINARY
+//	scale -dir DIRECTORY [-reads] [-images 20000,200000] [-copies 60000] [LABEL=BINARY] LABEL=BINARY
 //
 // The last build must meet the targets. A build before it is the release to compare with.
+//
+// With -reads, it instead measures requests that ask for little, for deploy/test/bench/scale-reads.sh.
 package main
 
 import (
@@ -43,6 +45,7 @@ func run(ctx context.Context) error {
 	dir := flag.String("dir", "", "empty directory for the nodes' data and logs")
 	images := flag.String("images", "20000,200000", "numbers of images, in ascending order")
 	copies := flag.Int("copies", 60_000, "blobs after which the filling of the new node is stopped")
+	isReads := flag.Bool("reads", false, "measure small requests, with two numbers of images")
 	flag.Parse()
 	var builds []*build
 	for _, arg := range flag.Args() {
@@ -53,7 +56,7 @@ func run(ctx context.Context) error {
 		builds = append(builds, &build{label: label, binary: binary})
 	}
 	if *dir == "" || *copies < 1 || len(builds) < 1 || len(builds) > 2 {
-		return errors.New("usage: scale -dir DIRECTORY [-images N,N] [-copies N] [LABEL=BINARY] LABEL=BINARY")
+		return errors.New("usage: scale -dir DIRECTORY [-reads] [-images N,N] [-copies N] [LABEL=BINARY] LABEL=BINARY")
 	}
 	var sizes []int
 	for text := range strings.SplitSeq(*images, ",") {
@@ -63,10 +66,13 @@ func run(ctx context.Context) error {
 		}
 		sizes = append(sizes, n)
 	}
+	if *isReads {
+		return measureReads(ctx, *dir, builds, sizes)
+	}
 	var seeds []*seed
 	for _, n := range sizes {
 		log.Printf("writing %d images", n)
-		s, err := writeSeed(ctx, filepath.Join(*dir, strconv.Itoa(n), "seed"), n)
+		s, err := writeSeed(ctx, filepath.Join(*dir, strconv.Itoa(n), "seed"), n, spreadEvenly)
 		if err != nil {
 			return err
 		}

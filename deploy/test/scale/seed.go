@@ -45,8 +45,15 @@ type record struct{ key, value string }
 func (s *seed) blobsDir() string   { return filepath.Join(s.dir, "blobs") }
 func (s *seed) backupFile() string { return filepath.Join(s.dir, "backup.tar") }
 
-// writeSeed writes the blobs and the metadata of so many tagged images, pushed three days ago.
-func writeSeed(ctx context.Context, dir string, images int) (*seed, error) {
+// layout returns the repository of an image.
+type layout func(image int) string
+
+func spreadEvenly(image int) string {
+	return fmt.Sprintf("team%d/app%d", image%repositories/20, image%repositories)
+}
+
+// writeSeed writes the blobs and the metadata of so many tagged images, pushed three days ago, a millisecond apart.
+func writeSeed(ctx context.Context, dir string, images int, repoOf layout) (*seed, error) {
 	s := &seed{dir: dir, images: images}
 	now := time.Now()
 	for shard := range 256 {
@@ -59,8 +66,8 @@ func writeSeed(ctx context.Context, dir string, images int) (*seed, error) {
 	// A restore takes only the feature level from the members of a backup.
 	s.add("\x03seed", "\x00"+withLength("seed")+withLength("")+withLength("")+number(1)+number(featureLevel)+withLength(""))
 	for i := range images {
-		repo := fmt.Sprintf("team%d/app%d", i%repositories/20, i%repositories)
-		err := s.addImage(repo, fmt.Sprint("v", i), now.Add(-72*time.Hour))
+		repo := repoOf(i)
+		err := s.addImage(repo, fmt.Sprint("v", i), now.Add(-72*time.Hour+time.Duration(i)*time.Millisecond))
 		if err == nil && i%imagesPerLeftover == 0 {
 			_, err = s.addBlob(repo, now.Add(-time.Hour))
 			s.leftoverBytes += blobSize
