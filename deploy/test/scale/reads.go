@@ -58,7 +58,6 @@ func listReadJobs() []readJob {
 		{"rm NAME:TAG", true, func(ctx context.Context, p *process, round int) (time.Duration, error) {
 			return measureCommand("rm", "--yes", fmt.Sprint(askedRepo, ":v", 1+round))(ctx, p, round)
 		}},
-		{"broken", false, measureCommand("broken")},
 		{"the first push with a quota", true, measureFirstPush},
 		{"pin add --site --newest 3", false, measureCommand("pin", "add", "--site", "s1", "--repo", askedRepo, "--newest", "3")},
 	}
