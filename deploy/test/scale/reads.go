@@ -115,7 +115,8 @@ func judgeReadGrowth(ratio float64) string {
 	return "BELOW GOAL"
 }
 
-// measureReadsOfBuild runs a node for each of two seeds. They take turns, and report gets the medians of each job.
+// measureReadsOfBuild runs a node for each of two seeds. They take turns. report gets the least times of each job,
+// because a scrub or a pass that runs beside a round only adds to it.
 func measureReadsOfBuild(ctx context.Context, b *build, seeds []*seed, report func(job readJob, small, large time.Duration)) (err error) {
 	var nodes []*process
 	for _, s := range seeds {
@@ -140,6 +141,12 @@ func measureReadsOfBuild(ctx context.Context, b *build, seeds []*seed, report fu
 		var samples [2][]time.Duration
 		for round := 0; round == 0 || (job.hasGoal && round < readRounds); round++ {
 			for i, node := range nodes {
+				if round == 0 {
+					if err := node.waitUntilQuiet(ctx, "it is idle", func() bool { return true }); err != nil {
+						return err
+					}
+				}
+
 				cpu, err := job.measure(ctx, node, round)
 				if err != nil {
 					return fmt.Errorf("%s: %w", job.name, err)
@@ -147,13 +154,9 @@ func measureReadsOfBuild(ctx context.Context, b *build, seeds []*seed, report fu
 				samples[i] = append(samples[i], cpu)
 			}
 		}
-		report(job, median(samples[0]), median(samples[1]))
+		report(job, slices.Min(samples[0]), slices.Min(samples[1]))
 	}
 	return nil
-}
-
-func median(samples []time.Duration) time.Duration {
-	return slices.Sorted(slices.Values(samples))[len(samples)/2]
 }
 
 func measureCommand(args ...string) func(context.Context, *process, int) (time.Duration, error) {
@@ -176,11 +179,7 @@ func measureFirstPush(ctx context.Context, p *process, round int) (time.Duration
 		return 0, err
 	}
 
-	cpu, err := p.measureCPU(func() error { return p.pushImage(ctx, fmt.Sprint("pushed", round)) })
-	if err != nil || round < readRounds-1 {
-		return cpu, err
-	}
-	return cpu, p.waitUntilQuiet(ctx, "it has started", func() bool { return true }) // for the next job
+	return p.measureCPU(func() error { return p.pushImage(ctx, fmt.Sprint("pushed", round)) })
 }
 
 // measureCPU returns the node's CPU time during work. It adds up the threads, whose times are finer than cpuTime.
