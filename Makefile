@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 USER_GOFLAGS   := $(shell go env GOFLAGS 2>/dev/null)
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
-RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides+released-guides+systemd agent kube upgrade kill outages webhooks small-machines interruptions overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
+RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides+released-guides+systemd agent kube upgrade kill outages webhooks small-machines interruptions overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale scale-reads retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -270,7 +270,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 	@deploy/test/kube/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
-.PHONY: benchmarks bench relay mesh-bench mirror-bench transfer-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
+.PHONY: benchmarks bench relay mesh-bench mirror-bench transfer-bench zone-bench login-bench far-node delta-bounds encoders scale scale-reads retention-scale edge-scale
 
 benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three to four hours; as root on Debian; BENCHMARKS)
 	@deploy/test/bench/benchmarks.sh $(foreach pattern,$(BENCHMARKS),'$(pattern)')
@@ -312,6 +312,9 @@ large-deltas: ## measure deltas of layers of 100 to 370 MB beside 0.7.0 and zstd
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/bench/scale.sh $(BASE)
+
+scale-reads: ## measure tags --limit, images NAME, rm and the first push with a quota at 20,000 and 200,000 tags (SCALE_IMAGES)
+	@deploy/test/bench/scale-reads.sh
 
 retention-scale: ## check the CPU of a retention pass over 100,000 tags and that pushes go on, and run the model test with 20 seeds
 	@FLOTILLA_RETENTION_TAGS=100000 FLOTILLA_RETENTION_SEEDS=20 go test -count=1 -timeout 1h -v -run 'TestScale|TestModel' ./node/internal/retention

@@ -99,6 +99,9 @@ func listImageOperations() []operation {
 		}, nil, 200, admin.HistoryList{}},
 		{"GET /tags", "listTags", forListers, "List the tags of a repository, or those of one image", params{
 			repoParam(), textParam("ref", "A tag, a digest or its start. The response is then an ImageOutline."), pageSizeParam(), lastParam("tag"),
+			textParam("sort", "With pushed, the newest tags come first, and the response has counts. The default is byte order."),
+			switchParam("all", "With sort=pushed, also list the tags of signatures and attestations."),
+			textParam("set", "With sort=pushed and last, the time of that tag in nanoseconds since 1970."),
 		}, nil, 200, anyOf{admin.TagList{}, admin.ImageOutline{}}},
 		{"PUT /tags", "setTags", forPushers, "Set tags to an image of the repository",
 			params{repoParam(), refParam(), listParam("tag", "The tags to set.").asRequired()}, nil, 200, admin.Tagged{}},
