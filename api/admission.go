@@ -70,6 +70,9 @@ func weighRequest(route string, r *http.Request) admission.Weight {
 	if route == SiteListRoute {
 		w.Files = 1
 	}
+	if route == siteManifestsRoute {
+		w.Bytes += siteManifestsWeight
+	}
 	return w
 }
 

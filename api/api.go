@@ -163,8 +163,9 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	s.errorPage = s.writeErrorPage
 	s.operations = openapi.Operations()
-	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
-	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)
+	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite, maxPollsPerSite)
+	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads),
+		maxDownloadsPerSite, maxSpareDownloadsPerSite)
 	cfg.Inspect.IsMirrored = s.isMirrored
 	s.inspector = inspect.New(imageStore{s}, cfg.Inspect)
 	var err error

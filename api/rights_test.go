@@ -169,7 +169,7 @@ func listSiteAccess() []accessRows {
 	return []accessRows{
 		// The token is in the body, which this request lacks.
 		{needs: anyOf{0}, requests: inAdminAPI("POST /edge/enrol"), needsFakes: true},
-		{needs: anyOf{isSite}, requests: inAdminAPI("GET /edge/list?wait=invalid", "PUT /edge/report"), needsFakes: true, statusInOpenMesh: 503},
+		{needs: anyOf{isSite}, requests: inAdminAPI("GET /edge/list?wait=invalid", "PUT /edge/report", "POST /edge/manifests"), needsFakes: true, statusInOpenMesh: 503},
 		{needs: anyOf{mayAudit, mayPush | isAccount}, requests: inAdminAPI(where, forecast, "GET /site-forecast?image=app", "GET /site-forecast?image=app@"+anyDigest, largestForecast)},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(forecast+"&image=public:v1", largestForecast+"&image=app:v1", "GET /site-forecast?site=*")},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(where), shows: siteNames, needsFakes: true},

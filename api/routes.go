@@ -95,6 +95,7 @@ func (s *server) listAdminRoutes() []routeRow {
 	return []routeRow{
 		{SiteListRoute, sitelist.ListPath, methodHandlers{"GET": s.requireSite(s.pollSiteList)}},
 		{siteReportRoute, sitelist.ReportPath, methodHandlers{"PUT": s.requireSite(s.putSiteReport)}},
+		{siteManifestsRoute, sitelist.ManifestsPath, methodHandlers{"POST": s.requireSite(s.sendSiteManifests)}},
 		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.enrolSite}},
 
 		{"health", "/healthz", methodHandlers{"GET": s.getLiveness}},

@@ -25,9 +25,10 @@ import (
 // These are the names of the routes that sites call. A request of SiteListRoute is meant to take long,
 // so its duration says nothing about the node.
 const (
-	SiteListRoute   = "site list"
-	siteReportRoute = "site report"
-	siteEnrolRoute  = "site enrol"
+	SiteListRoute      = "site list"
+	siteReportRoute    = "site report"
+	siteEnrolRoute     = "site enrol"
+	siteManifestsRoute = "site manifests"
 )
 
 // Limits for one site at one node, so that a stolen site cannot use up the limits for all. A few polls
@@ -35,6 +36,9 @@ const (
 const (
 	maxPollsPerSite     = 8
 	maxDownloadsPerSite = 32
+	// maxSpareDownloadsPerSite applies instead while half of the node's downloads are free. Small blobs fill a long link only
+	// if many are under way.
+	maxSpareDownloadsPerSite = 256
 )
 
 // These are the defaults of Config.MaxSitePolls and Config.MaxSiteDownloads.
@@ -45,21 +49,29 @@ const (
 
 // siteLimiter limits the concurrent requests of one kind, for each site and for all together.
 type siteLimiter struct {
-	slots   chan struct{}
-	bySite  concurrencyLimiter
-	perSite int
+	slots        chan struct{}
+	bySite       concurrencyLimiter
+	perSite      int
+	sparePerSite int // replaces perSite while half of the slots are free
 }
 
-func newSiteLimiter(total, perSite int) *siteLimiter {
-	return &siteLimiter{slots: make(chan struct{}, max(total, 1)), bySite: newConcurrencyLimiter(), perSite: perSite}
+func newSiteLimiter(total, perSite, sparePerSite int) *siteLimiter {
+	return &siteLimiter{
+		slots: make(chan struct{}, max(total, 1)), bySite: newConcurrencyLimiter(),
+		perSite: perSite, sparePerSite: sparePerSite,
+	}
 }
 
 // acquire reserves a request slot for site, and returns ErrTooManyRequests if the site's limit or the node's
 // limit is reached. At the node's limit the retry delay is random, so that refused sites do not all retry at
 // once. what names the kind of request in the error message.
 func (l *siteLimiter) acquire(site, what string) error {
-	if !l.bySite.tryAcquire(site, l.perSite) {
-		return oci.ErrTooManyRequests.Because("site %s has %d %s at this node already", site, l.perSite, what)
+	limit := l.perSite
+	if len(l.slots) < cap(l.slots)/2 {
+		limit = l.sparePerSite
+	}
+	if !l.bySite.tryAcquire(site, limit) {
+		return oci.ErrTooManyRequests.Because("site %s has %d %s at this node already", site, limit, what)
 	}
 	select {
 	case l.slots <- struct{}{}:
@@ -81,7 +93,7 @@ func isOpenToSites(route, path string) bool {
 	switch route {
 	case "manifest", "blob", "tags", "referrers", "base", "catalog", "extensions":
 		return strings.HasPrefix(path, "/v2") // the admin API has a route "tags" too, which names accounts
-	case SiteListRoute, siteReportRoute:
+	case SiteListRoute, siteReportRoute, siteManifestsRoute:
 		return true
 	}
 	return false

@@ -300,6 +300,8 @@ func listEdgeOperations() []operation {
 			textParam(sitelist.DirectivesParameter, "The hash of the directives that the site has."),
 			textParam(sitelist.WaitParameter, "How long to wait, such as 50s."),
 		}, nil, 200, orNoContent{sitelist.List{}}},
+		{"POST /edge/manifests", "getSiteManifests", forSites, "Get many manifests in one response", nil,
+			sitelist.ManifestsRequest{}, 200, sitelist.ManifestsResponse{}},
 		{"PUT /edge/report", "putSiteReport", forSites, "Report the site's state; a 200 asks for use.images", nil, sitelist.Report{}, 204, nil},
 		{"GET /edge/status", "getEdgeStatus", forAdminsUnlessOpen, "Show how this mesh follows its centre; 404 if it is no site",
 			params{textParam("repo", "A repository about which the site asks its centre whether it may pull from it.")}, nil, 200, admin.EdgeStatus{}},

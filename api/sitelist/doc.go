@@ -7,7 +7,7 @@
 //
 //	list.go       the list, its hash, and how it is decoded and validated
 //	diff.go       the difference between two lists
-//	manifests.go  the manifests that come with a difference
+//	manifests.go  the manifests that come with a difference, or many in one response
 //	settings.go   when and how fast a site copies
 //	grace.go      how long a site serves tags that have left its list
 //	lineage.go    whether a list descends from another

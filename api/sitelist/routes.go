@@ -13,6 +13,9 @@ const (
 	ListPath = "/flotilla/v1/edge/list"
 	// ReportPath takes a Report with PUT, and returns 204, or a ReportResponse if the node lacks the images of Report.Use.
 	ReportPath = "/flotilla/v1/edge/report"
+	// ManifestsPath takes a ManifestsRequest with POST, and returns a ManifestsResponse, in gzip if the request accepts
+	// that. It changes nothing. Version 0.10.0 answers 404.
+	ManifestsPath = "/flotilla/v1/edge/manifests"
 )
 
 // Query parameters of ListPath. All are optional.

@@ -5,13 +5,16 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -53,17 +56,62 @@ func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms [
 	return listed, err
 }
 
+// maxLargeDiffs limits the concurrent comparisons of a copier that may hold large manifests in memory. The others are cheap,
+// so callers may start hundreds.
+const maxLargeDiffs = 32
+
+// largeDiffSlot is the place of one comparison among the maxLargeDiffs. It is safe for concurrent use.
+type largeDiffSlot struct {
+	slots  *semaphore.Weighted
+	once   sync.Once
+	isHeld bool
+	err    error
+}
+
+// acquire waits for the slot, unless the comparison has it.
+func (s *largeDiffSlot) acquire(ctx context.Context) error {
+	s.once.Do(func() {
+		s.err = s.slots.Acquire(ctx, 1)
+		s.isHeld = s.err == nil
+	})
+	if s.err != nil {
+		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	}
+	return nil
+}
+
+// release frees the slot, if the comparison has taken it.
+func (s *largeDiffSlot) release() {
+	s.once.Do(func() {})
+	if s.isHeld {
+		s.slots.Release(1)
+	}
+}
+
 // MeshCopier completes images from the manifests and blobs that the mesh has, in any repository,
 // mirrored or not. It contacts no upstream, and checks no provenance: only what an administrator
 // has imported may reach CopyBlob.
-type MeshCopier struct{ m *Mirror }
+type MeshCopier struct {
+	m          *Mirror
+	largeDiffs *semaphore.Weighted
+}
 
 // MeshCopier returns the copier for site lists that arrive in bundles.
-func (m *Mirror) MeshCopier() MeshCopier { return MeshCopier{m} }
+func (m *Mirror) MeshCopier() MeshCopier { return MeshCopier{m, semaphore.NewWeighted(maxLargeDiffs)} }
 
 // Diff compares an image with what repo links. It writes nothing.
 func (c MeshCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
-	return c.m.newLocalCopier(repo).diffListed(ctx, root, platforms)
+	slot := largeDiffSlot{slots: c.largeDiffs}
+	defer slot.release()
+
+	images := c.m.newLocalCopier(repo)
+	images.loadManifest = metadata.NewLoader(c.m.Catalog, repo, func(ctx context.Context, d digest.Digest) ([]byte, error) {
+		if err := slot.acquire(ctx); err != nil {
+			return nil, err
+		}
+		return metadata.NewBodyReader(c.m.blobs.Open)(ctx, d)
+	})
+	return images.diffListed(ctx, root, platforms)
 }
 
 // Referrers returns the manifests of repo that refer to subject.
@@ -102,6 +150,9 @@ type ListLimits struct {
 	// FindManifest is optional, and returns a verified manifest that the centre has sent unasked. After an
 	// error, the manifest is requested.
 	FindManifest func(repo string, d digest.Digest) (oci.Manifest, []byte, error)
+	// RequestManifests is optional, and asks the centre for many manifests at once. It returns those of a
+	// sitelist.ManifestsResponse, and the bytes that they took on the link, which it counts for the budget itself.
+	RequestManifests func(context.Context, []sitelist.ManifestRef) (_ []sitelist.Manifest, linkBytes int64, _ error)
 }
 
 // ListCopier copies images from a site's centre. This node downloads all blobs itself, so that one
@@ -118,6 +169,9 @@ type ListCopier struct {
 	releaseSlots downloadSlots
 	recallSlots  downloadSlots
 	needed       atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
+
+	batches    manifestBatches
+	largeDiffs *semaphore.Weighted
 
 	lastReceived atomic.Pointer[time.Time] // when bytes of any blob last arrived
 }
@@ -139,6 +193,8 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	c.session.limits = &copyLimits{requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1)}
 	c.releaseSlots = newDownloadSlots(limits.Rate)
 	c.recallSlots = newDownloadSlots(limits.Rate)
+	c.batches.wanted = map[sitelist.ManifestRef]*wantedManifest{}
+	c.largeDiffs = semaphore.NewWeighted(maxLargeDiffs)
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {
 		if upstream.IsSilent(err) {
@@ -182,12 +238,16 @@ func (c *ListCopier) bindContext(ctx context.Context) (_ context.Context, releas
 func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
 	ctx, release := c.bindContext(ctx)
 	defer release()
+	slot := largeDiffSlot{slots: c.largeDiffs}
+	defer slot.release()
+
 	images := newTagCopier(c.session, repo, copyRule{isSync: true, isRun: true})
 	images.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		if c.limits.FindManifest != nil {
-			if parsed, body, err := c.limits.FindManifest(repo, d); err == nil {
-				return parsed, body, nil
-			}
+		if parsed, body, err := c.loadSmallManifest(ctx, repo, d); err == nil {
+			return parsed, body, nil
+		}
+		if err := slot.acquire(ctx); err != nil {
+			return oci.Manifest{}, nil, err
 		}
 		return images.readOrFetchManifest(ctx, d)
 	}
@@ -201,6 +261,25 @@ func (c *ListCopier) Diff(ctx context.Context, repo string, root digest.Digest, 
 		err = c.session.m.Catalog.Sync(ctx)
 	}
 	return diff, err
+}
+
+// loadSmallManifest returns a manifest that needs no request of its own: the centre has sent it unasked, the metadata holds
+// it, or it comes in a batch.
+func (c *ListCopier) loadSmallManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
+	if c.limits.FindManifest != nil {
+		if parsed, body, err := c.limits.FindManifest(repo, d); err == nil {
+			return parsed, body, nil
+		}
+	}
+
+	m := c.session.m
+	if err := m.checkUnblocked(repo, d); err != nil {
+		return oci.Manifest{}, nil, err
+	}
+	if m.hasManifest(repo, d) {
+		return metadata.NewLoader(m.Catalog, repo, nil)(ctx, d)
+	}
+	return c.awaitBatchedManifest(ctx, sitelist.ManifestRef{Repo: repo, Digest: d}).Parse(d)
 }
 
 // Referrers asks the centre for the manifests that refer to subject.

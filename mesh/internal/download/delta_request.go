@@ -81,12 +81,15 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	if class == link.Fast && !dl.dependsOnBlobKind(zone) {
 		return
 	}
+	if !dl.mayBeAsLargeAs(MinDeltaSize(dl.minimisesBytes())) {
+		return
+	}
 	c := dl.svc.deltas.FindCandidates(dl.digest, dl.read.Repository)
 	s.expectedSize = cmp.Or(s.expectedSize, c.Size)
 	if class == link.Fast && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
 		return
 	}
-	if s.expectedSize > 0 && s.expectedSize < MinDeltaSize(dl.minimisesBytes()) {
+	if !dl.mayBeAsLargeAs(MinDeltaSize(dl.minimisesBytes())) { // only the search has found the size
 		return
 	}
 	c.Size = s.expectedSize

@@ -33,7 +33,7 @@ const (
 	bodySilenceTimeout = time.Minute
 	// bodyTimeout lets the largest list cross a link of 16 kbit/s.
 	bodyTimeout      = 10 * time.Minute
-	maxResponseBytes = 256 << 10 // of any response but a list
+	maxResponseBytes = 256 << 10 // of any response but a list or manifests
 )
 
 // centreClient speaks the protocol of package sitelist.
@@ -64,6 +64,11 @@ func (e *statusError) Error() string {
 		return fmt.Sprintf("the centre, or a proxy in front of it, answers with status %d", e.status)
 	}
 	return "the centre answers: " + e.message
+}
+
+// isPermanent reports whether the same request would fail again.
+func (e *statusError) isPermanent() bool {
+	return e.status < http.StatusInternalServerError && e.status != http.StatusTooManyRequests
 }
 
 // isRefusal reports whether the centre itself has rejected the credentials or the token.
@@ -260,6 +265,17 @@ func (c *centreClient) poll(ctx context.Context, as credentials, have, directive
 		return nil
 	})
 	return list, err
+}
+
+// fetchManifests returns sitelist.ManifestsResponse.Manifests for refs.
+func (c *centreClient) fetchManifests(ctx context.Context, as credentials, refs []sitelist.ManifestRef) ([]sitelist.Manifest, error) {
+	const maxBytes = 4 * sitelist.MaxAnsweredBytes // with names, and with the escapes of JSON
+	var response sitelist.ManifestsResponse
+	request := sitelist.ManifestsRequest{Manifests: refs}
+	err := c.call(ctx, http.MethodPost, sitelist.ManifestsPath, as, request, 0, func(r io.Reader) error {
+		return json.NewDecoder(io.LimitReader(r, maxBytes)).Decode(&response)
+	})
+	return response.Manifests, err
 }
 
 func (c *centreClient) report(ctx context.Context, as credentials, report sitelist.Report) (response sitelist.ReportResponse, err error) {

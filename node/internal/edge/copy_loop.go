@@ -273,7 +273,8 @@ func (c *copyLoop) openCopier(under conditions) (err error) {
 		return nil
 	}
 	c.copier, err = c.cfg.NewCopier(mirror.ListLimits{
-		Rate: under.rate, Allow: allow, PrefersDeltas: under.isScarce, Borrowed: c.centre.connections, FindManifest: c.findManifest,
+		Rate: under.rate, Allow: allow, PrefersDeltas: under.isScarce, Borrowed: c.centre.connections,
+		FindManifest: c.findManifest, RequestManifests: c.requestManifests,
 	})
 	return err
 }

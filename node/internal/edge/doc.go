@@ -12,6 +12,7 @@
 //	ledger_store.go  the ledger in the mesh's settings
 //	pass.go          one attempt to reach the list: groups, switches and progress
 //	pass_queue.go    lets recalls and small images pass those that wait for large blobs
+//	pass_lane.go     the order of the blobs, and how many are under way
 //	pass_copy.go     copies one entry with its attachments
 //	pass_rollback.go switches to stored images outside the window and the budget
 //	pass_pause.go    what a paused site keeps as it is, and when it is staged

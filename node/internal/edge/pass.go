@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -269,7 +270,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return p.blockedBy
 	}
 	a := p.applier
-	if err := a.confirmImages(ctx, images); err != nil {
+	if err := checkEach(ctx, images, a.confirmImage); err != nil {
 		return err
 	}
 	a.deleting.RLock()
@@ -290,10 +291,9 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 				return err
 			}
 		}
-		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
-		if err != nil || len(diff.Unlinked) > 0 || checkNoRequiredChildMissing(image, diff) != nil {
-			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
-		}
+	}
+	if err := checkEach(ctx, images, a.checkStillComplete); err != nil {
+		return err
 	}
 	if err := a.checkPause(p.list, images...); err != nil && !g.isRecalled {
 		return err
@@ -319,16 +319,30 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
 }
 
-func (a *Applier) confirmImages(ctx context.Context, images []sitelist.Image) error {
+// checkEach calls check for several images at a time, because it may wait for other nodes. It returns the first error.
+func checkEach(ctx context.Context, images []sitelist.Image, check func(context.Context, sitelist.Image) error) error {
+	checks, ctx := errgroup.WithContext(ctx)
+	checks.SetLimit(maxConcurrentParts)
+	for _, image := range images {
+		checks.Go(func() error { return check(ctx, image) })
+	}
+	return checks.Wait()
+}
+
+func (a *Applier) confirmImage(ctx context.Context, image sitelist.Image) error {
 	if a.cfg.Confirm == nil {
 		return nil
 	}
-	for _, image := range images {
-		if err := a.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()}); err != nil {
-			return err
-		}
+	return a.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()})
+}
+
+// checkStillComplete returns an error if the mesh lacks a part of an image that it has copied.
+func (a *Applier) checkStillComplete(ctx context.Context, image sitelist.Image) error {
+	diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
+	if err == nil && (len(diff.Unlinked) > 0 || checkNoRequiredChildMissing(image, diff) != nil) {
+		return oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())
 	}
-	return nil
+	return err
 }
 
 // listMoves returns a target for each of images whose tag does not yet point to it, in order and without

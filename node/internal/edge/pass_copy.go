@@ -5,24 +5,21 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
+	"sync/atomic"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// maxBlobsPerImage limits the concurrent calls of Copier.CopyBlob for one entry.
-const maxBlobsPerImage = 4
-
 // entryCopy copies one entry with its attachments. Blobs are copied while further manifests are
 // fetched, so that a link with a long round trip is not idle.
 type entryCopy struct {
 	*pass
 	entry   *entry
-	slots   chan struct{} // a semaphore for blobs
 	turn    *imageTurn
 	blobErr error // the first failure of a blob; guarded by the pass's lock
 	// isIntact is set if the image was copied earlier and has lost no manifest since, so that the centre
@@ -43,7 +40,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 		return err
 	}
 	p.decideExemption(ctx, e.group)
-	c := &entryCopy{pass: p, entry: e, turn: turn, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact}
+	c := &entryCopy{pass: p, entry: e, turn: turn, isIntact: isIntact}
 	c.ignoresLimits = p.isUnlimited(ctx, e)
 	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name(), e.Digest) {
@@ -55,6 +52,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 		err = c.startServedImageRepair(ctx)
 	}
 	turn.waitForCopies()
+	sitelist.SortImages(e.attachments) // they were found concurrently
 	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) && !mirror.IsOtherPlatform(err) {
 		return errNotImported
 	}
@@ -87,7 +85,8 @@ func (p *pass) isCopyIntact(ctx context.Context, image sitelist.Image) (bool, er
 
 // countCompleteManifests counts the mesh's manifests of an image and of its attachments. An image or
 // attachment that lacks a blob does not count.
-func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image) (count int, err error) {
+func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image) (int, error) {
+	var count atomic.Int64
 	mesh := p.applier.cfg.Mesh
 	addComplete := func(parts ...sitelist.Image) (manifests []digest.Digest, _ error) {
 		for _, part := range parts {
@@ -98,12 +97,12 @@ func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image)
 				return nil, err
 			}
 		}
-		count += len(manifests)
+		count.Add(int64(len(manifests)))
 		return manifests, nil
 	}
 	manifests, err := addComplete(image)
 	if err != nil || image.Referrers == "" {
-		return count, err
+		return int(count.Load()), err
 	}
 	err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
 		referrers, err := mesh.Referrers(ctx, image.Repo, subject)
@@ -118,7 +117,7 @@ func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image)
 		}
 		return addComplete(attached...)
 	})
-	return count, err
+	return int(count.Load()), err
 }
 
 // checkMayChange returns an error if the pass must leave the tags of repo alone, even if the mesh has their images.
@@ -166,29 +165,36 @@ func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([
 	return diff.Manifests, nil
 }
 
-// startBlobCopies counts the blobs as missing, and runs copyBlobs in the background.
+// startBlobCopies counts the blobs as missing, and copies them in the background. The source may lack the foreign ones.
 func (c *entryCopy) startBlobCopies(ctx context.Context, required, foreign []oci.Descriptor) {
+	blobs := slices.Concat(required, foreign)
+	if len(blobs) == 0 {
+		return
+	}
+
 	c.mu.Lock()
-	for _, b := range slices.Concat(required, foreign) {
+	for _, b := range blobs {
 		c.entry.missing[b.Digest] = b
 	}
 	c.mu.Unlock()
-	if len(required)+len(foreign) > 0 {
-		c.turn.startCopy(c.chooseLane(slices.Concat(required, foreign)), func() { c.copyBlobs(ctx, required, foreign) })
+
+	required = slices.DeleteFunc(slices.Clone(required), c.deferIfLarge)
+	foreign = slices.DeleteFunc(slices.Clone(foreign), c.deferIfLarge)
+	blobs = slices.Concat(required, foreign)
+	if len(blobs) > 0 {
+		c.turn.startCopies(c.chooseLane(blobs), blobs, func(i int) { c.copyMissingBlob(ctx, blobs[i], i >= len(required)) })
 	}
 }
 
-// chooseLane returns the lane of an entry that lacks blobs. The images of a bundle wait for no link, and share one.
-func (c *entryCopy) chooseLane(blobs []oci.Descriptor) lane {
+func (c *entryCopy) chooseLane(blobs []oci.Descriptor) laneKey {
 	if c.centre == nil {
-		return lane{}
+		return laneKey{isLocal: true}
 	}
-	largest := slices.MaxFunc(blobs, func(a, b oci.Descriptor) int { return cmp.Compare(a.Size, b.Size) })
-	return lane{isRecall: c.entry.isRecall(), largestBlob: mirror.ClassifySize(largest.Size)}
+	return classifyForLane(blobs, c.entry.isRecall())
 }
 
 // copyConfigFirst copies the config of a single image and compares again, so that no layer of the wrong platform
-// crosses the link. If the config cannot be copied, it returns diff, and copyBlobs reports the failure.
+// crosses the link. If the config cannot be copied, it returns diff, and copyMissingBlob reports the failure.
 func (c *entryCopy) copyConfigFirst(ctx context.Context, image sitelist.Image, diff mirror.ListedDiff) (mirror.ListedDiff, error) {
 	if c.checkMayCopy(ctx) != nil || c.deferIfLarge(diff.Unlinked[0]) || c.copyBlob(ctx, diff.Unlinked[0]) != nil {
 		return diff, nil
@@ -221,33 +227,22 @@ func checkNoRequiredChildMissing(image sitelist.Image, diff mirror.ListedDiff) e
 	return nil
 }
 
-// copyBlobs copies each of the blobs. One that fails does not stop the others, unless the disk is full. The
-// source may lack the foreign ones.
-func (c *entryCopy) copyBlobs(ctx context.Context, required, foreign []oci.Descriptor) {
-	var running sync.WaitGroup
-	defer running.Wait()
-	for i, b := range slices.Concat(required, foreign) {
-		if c.deferIfLarge(b) {
-			continue
-		}
-		c.slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-c.slots }()
-			err := c.checkMayCopy(ctx)
-			if err == nil {
-				err = c.copyBlob(ctx, b)
-			}
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if i >= len(required) && errors.Is(err, oci.ErrBlobUnknown) {
-				c.entry.counts.AbsentLayers++
-				err = nil
-			}
-			c.blobErr = cmp.Or(c.blobErr, err)
-			if err == nil {
-				delete(c.entry.missing, b.Digest)
-			}
-		})
+// copyMissingBlob copies b, and records the result. A failure does not stop the other blobs, unless the disk is full.
+func (c *entryCopy) copyMissingBlob(ctx context.Context, b oci.Descriptor, isForeign bool) {
+	err := c.checkMayCopy(ctx)
+	if err == nil {
+		err = c.copyBlob(ctx, b)
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if isForeign && errors.Is(err, oci.ErrBlobUnknown) {
+		c.entry.counts.AbsentLayers++
+		err = nil
+	}
+	c.blobErr = cmp.Or(c.blobErr, err)
+	if err == nil {
+		delete(c.entry.missing, b.Digest)
 	}
 }
 
@@ -262,36 +257,55 @@ func (c *entryCopy) checkMayCopy(ctx context.Context) error {
 }
 
 // startAttachmentCopies starts copying the attachment tags and referrers of subject, and returns the digests
-// of their manifests.
-func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Digest) (attached []digest.Digest, err error) {
-	repo := c.entry.Repo
-	for _, image := range c.attachmentTags[imageRef{repo, subject}] {
-		manifests, err := c.startImageCopy(ctx, image)
-		if err != nil {
-			return nil, err
-		}
-		attached = append(attached, manifests...)
-		c.entry.attachments = append(c.entry.attachments, image)
+// of their manifests. It is safe for concurrent use.
+func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Digest) ([]digest.Digest, error) {
+	var lookups errgroup.Group
+	lookups.SetLimit(maxConcurrentParts)
+
+	tags := c.attachmentTags[imageRef{c.entry.Repo, subject}]
+	ofTags := make([][]digest.Digest, len(tags))
+	for i, image := range tags {
+		lookups.Go(func() (err error) {
+			ofTags[i], err = c.startImageCopy(ctx, image)
+			return err
+		})
 	}
+
+	referrers, listErr := c.listSelectedReferrers(ctx, subject)
+	ofReferrers := make([][]digest.Digest, len(referrers))
+	var hasFailed atomic.Bool // a failing centre is not asked for each of thousands
+	for i := 0; i < len(referrers) && !hasFailed.Load(); i++ {
+		lookups.Go(func() (err error) {
+			ofReferrers[i], err = c.startImageCopy(ctx, sitelist.Image{Repo: c.entry.Repo, Digest: referrers[i].Digest})
+			if err == nil || mirror.IsSkippableAttachment(err) || oci.IsBlocked(err) {
+				return nil
+			}
+			hasFailed.Store(true)
+			return err
+		})
+	}
+	if err := cmp.Or(lookups.Wait(), listErr); err != nil {
+		return nil, err
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.entry.attachments = append(c.entry.attachments, tags...)
+	return slices.Concat(append(ofTags, ofReferrers...)...), nil
+}
+
+// listSelectedReferrers returns the referrers of subject that the entry needs, and that the site may lack.
+func (c *entryCopy) listSelectedReferrers(ctx context.Context, subject digest.Digest) ([]oci.Descriptor, error) {
 	if c.entry.Referrers == "" || c.isIntact || (len(c.entry.Attachments) > 0 && len(c.entry.Selected) == 0) {
-		return attached, nil
+		return nil, nil
 	}
 	if err := c.checkUnblocked(); err != nil {
 		return nil, err
 	}
-	referrers, err := c.copier.Referrers(ctx, repo, subject)
+
+	referrers, err := c.copier.Referrers(ctx, c.entry.Repo, subject)
 	if err != nil {
 		return nil, err
 	}
-	for _, referrer := range referrers {
-		if !c.entry.SelectsReferrer(referrer.Digest) {
-			continue
-		}
-		manifests, err := c.startImageCopy(ctx, sitelist.Image{Repo: repo, Digest: referrer.Digest})
-		if err != nil && !mirror.IsSkippableAttachment(err) && !oci.IsBlocked(err) {
-			return nil, err
-		}
-		attached = slices.Concat(attached, manifests)
-	}
-	return attached, nil
+	return slices.DeleteFunc(referrers, func(r oci.Descriptor) bool { return !c.entry.SelectsReferrer(r.Digest) }), nil
 }

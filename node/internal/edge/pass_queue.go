@@ -2,48 +2,47 @@ package edge
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 const (
-	// maxConcurrentImages is how many images a pass compares or switches at a time, and how many of one lane copy their
-	// blobs. The copier limits the downloads.
-	maxConcurrentImages = 32
+	// maxConcurrentImages is how many images a pass compares or switches at a time. Their manifests share requests, and
+	// their writes share the syncs of Raft.
+	maxConcurrentImages = 256
 	// maxStartedImages limits the memory of the images that wait for their blobs, and so how many a small image can pass.
 	maxStartedImages = 1024
+	// maxConcurrentParts is how many attachments of one manifest are compared at a time, and how many images of one group.
+	maxConcurrentParts = 32
 )
-
-// lane names the images that copy their blobs in the order of their arrival. They wait for no image of another lane.
-type lane struct {
-	isRecall    bool
-	largestBlob mirror.SizeClass
-}
 
 // imageQueue runs the entries of a pass. Only its manifests tell whether an image is small, so an image that waits for
 // its blobs lets the next one read those.
 type imageQueue struct {
 	started  errgroup.Group
+	count    int            // of the images that were started
 	planning sync.WaitGroup // the images that do not know their missing blobs yet
 	working  chan struct{}  // a semaphore for the images that do not wait for blobs
 
 	mu    sync.Mutex
-	lanes map[lane]chan struct{} // semaphores
+	lanes map[laneKey]*lane
 }
 
 func newImageQueue() *imageQueue {
-	q := &imageQueue{working: make(chan struct{}, maxConcurrentImages), lanes: map[lane]chan struct{}{}}
+	q := &imageQueue{working: make(chan struct{}, maxConcurrentImages), lanes: map[laneKey]*lane{}}
 	q.started.SetLimit(maxStartedImages)
 	return q
 }
 
-// start waits until there is room for another image, and calls work in the background.
+// start waits until there is room for another image, and calls work in the background. Only one goroutine may call it.
 func (q *imageQueue) start(work func(*imageTurn)) {
 	q.working <- struct{}{}
 	q.planning.Add(1)
-	turn := &imageTurn{queue: q, finishPlanning: sync.OnceFunc(q.planning.Done)}
+	q.count++
+	turn := &imageTurn{queue: q, position: q.count, finishPlanning: sync.OnceFunc(q.planning.Done)}
 	q.started.Go(func() error {
 		work(turn)
 		turn.finishPlanning()
@@ -56,44 +55,44 @@ func (q *imageQueue) wait() {
 	_ = q.started.Wait() // the entries hold the errors
 }
 
-func (q *imageQueue) slotsOf(l lane) chan struct{} {
+func (q *imageQueue) findOrAddLane(key laneKey) *lane {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.lanes[l] == nil {
-		q.lanes[l] = make(chan struct{}, maxConcurrentImages)
+	if q.lanes[key] == nil {
+		q.lanes[key] = newLane(key)
 	}
-	return q.lanes[l]
+	return q.lanes[key]
 }
 
-// imageTurn is the place of one image in an imageQueue. Only the image's own goroutine calls its methods.
+// imageTurn is the place of one image in an imageQueue.
 type imageTurn struct {
 	queue          *imageQueue
+	position       int
 	finishPlanning func()
-	laneSlots      chan struct{} // nil until the image has a blob to copy
-	enterLane      sync.Once
+	hasCopies      atomic.Bool
 	copies         sync.WaitGroup
 }
 
-// startCopy calls copyBlobs in the background, once the image has a slot in its lane. The first call chooses the lane, so
-// that attachments do not queue again.
-func (t *imageTurn) startCopy(l lane, copyBlobs func()) {
-	if t.laneSlots == nil {
-		t.laneSlots = t.queue.slotsOf(l)
+// startCopies calls copyBlob in the background with each index of blobs, once the lane admits that blob. It is safe for
+// concurrent use.
+func (t *imageTurn) startCopies(key laneKey, blobs []oci.Descriptor, copyBlob func(i int)) {
+	t.hasCopies.Store(true)
+	t.copies.Add(len(blobs))
+
+	copies := make([]*blobCopy, len(blobs))
+	for i, b := range blobs {
+		copies[i] = &blobCopy{digest: b.Digest, size: b.Size, position: t.position, run: func() { copyBlob(i) }, done: t.copies.Done}
 	}
-	t.copies.Go(func() {
-		t.enterLane.Do(func() { t.laneSlots <- struct{}{} })
-		copyBlobs()
-	})
+	t.queue.findOrAddLane(key).add(copies)
 }
 
-// waitForCopies must follow the last call of startCopy.
+// waitForCopies must follow the last call of startCopies.
 func (t *imageTurn) waitForCopies() {
 	t.finishPlanning()
-	if t.laneSlots == nil {
+	if !t.hasCopies.Load() {
 		return
 	}
 	<-t.queue.working
 	t.copies.Wait()
-	<-t.laneSlots
 	t.queue.working <- struct{}{}
 }

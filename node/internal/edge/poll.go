@@ -17,6 +17,8 @@ import (
 const (
 	firstRetryDelay = 2 * time.Second
 	maxRetryDelay   = 5 * time.Minute
+	// batchRetryDelay is how soon a site notices that its centre has learnt to send many manifests in one response.
+	batchRetryDelay = 24 * time.Hour
 
 	// minWait is the shortest wait of a poll behind a proxy that cuts requests. Each halving doubles the traffic of idle polls.
 	minWait = 5 * time.Second
@@ -36,6 +38,8 @@ type linkState struct {
 	reconnects  int // counts the answers that followed a break, after which the centre may have lost its reports
 	wait        time.Duration
 	received    sitelist.List // only the manifests that came with the last list
+	// noBatchesUntil is when the site tries sitelist.ManifestsPath again, after the centre or a proxy did not know it.
+	noBatchesUntil time.Time
 }
 
 // findManifest looks up a manifest among those that arrived with the last list. The copier uses it as
@@ -45,6 +49,35 @@ func (f *follower) findManifest(repo string, d digest.Digest) (oci.Manifest, []b
 	received := f.received
 	f.mu.Unlock()
 	return received.FindManifest(repo, d)
+}
+
+var errNoBatches = errors.New("the centre does not send many manifests in one response")
+
+// requestManifests implements mirror.ListLimits.RequestManifests.
+func (f *follower) requestManifests(ctx context.Context, refs []sitelist.ManifestRef) ([]sitelist.Manifest, int64, error) {
+	f.mu.Lock()
+	link := f.linkState
+	f.mu.Unlock()
+	if time.Now().Before(link.noBatchesUntil) {
+		return nil, 0, errNoBatches
+	}
+
+	connections := f.centre.connections
+	pool := connections.own.Load()
+	before := connections.bytes.Load()
+	manifests, err := f.centre.fetchManifests(ctx, link.as, refs)
+	if pool.isLent.Load() { // a new list has arrived meanwhile, and the pool has stopped counting
+		for _, m := range manifests {
+			connections.bytes.Add(int64(len(m.Body)))
+		}
+	}
+
+	if failure, ok := errors.AsType[*statusError](err); ok && failure.isPermanent() {
+		f.mu.Lock()
+		f.noBatchesUntil = time.Now().Add(f.scale(batchRetryDelay))
+		f.mu.Unlock()
+	}
+	return manifests, connections.bytes.Load() - before, err
 }
 
 // unusableListError means that the centre has answered, but the site cannot use the list.
