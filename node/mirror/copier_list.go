@@ -166,9 +166,7 @@ type ListCopier struct {
 	lifetime context.Context
 	cancel   context.CancelCauseFunc
 
-	releaseSlots downloadSlots
-	recallSlots  downloadSlots
-	needed       atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
+	needed atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
 
 	batches    manifestBatches
 	largeDiffs *semaphore.Weighted
@@ -182,7 +180,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	if u == nil || !u.IsCentre() || !u.IsOnline() {
 		return nil, oci.ErrUnavailable.Because("the upstream * is offline or is not the centre: see flotilla upstream list")
 	}
-	client, err := m.newClient(u, limits, maxListBodies)
+	client, err := m.newClient(u, limits)
 	if err != nil {
 		return nil, err
 	}
@@ -190,11 +188,9 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	client.storage = client.registry // one connection and one token for manifests and blobs
 	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: m.limiterForCentre(limits.Rate)}
 	c.lifetime, c.cancel = context.WithCancelCause(m.background.Context())
-	c.session.limits = &copyLimits{requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1)}
-	c.releaseSlots = newDownloadSlots(limits.Rate)
-	c.recallSlots = newDownloadSlots(limits.Rate)
 	c.batches.wanted = map[sitelist.ManifestRef]*wantedManifest{}
 	c.largeDiffs = semaphore.NewWeighted(maxLargeDiffs)
+	c.session.maxBytesUnderWay = c.maxBytesUnderWay
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {
 		if upstream.IsSilent(err) {
@@ -286,7 +282,7 @@ func (c *ListCopier) loadSmallManifest(ctx context.Context, repo string, d diges
 func (c *ListCopier) Referrers(ctx context.Context, repo string, subject digest.Digest) (referrers []oci.Descriptor, err error) {
 	ctx, release := c.bindContext(ctx)
 	defer release()
-	err = c.session.callUpstream(ctx, func() (err error) {
+	err = c.session.callUpstream(ctx, func(ctx context.Context) (err error) {
 		referrers, err = c.session.client.registry.Referrers(ctx, repo, subject)
 		return err
 	})

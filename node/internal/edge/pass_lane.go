@@ -10,7 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
 // The copier serves the blobs of a size class in the order of the calls. A lane therefore hands it only as many as the link
@@ -29,7 +29,7 @@ const (
 type laneKey struct {
 	isLocal     bool // the blobs come from a bundle, and wait for no link
 	isRecall    bool
-	largestBlob mirror.SizeClass
+	largestBlob queue.SizeClass
 	magnitude   int // the images of a lane lack at most eight times as many bytes as each other, or very few
 }
 
@@ -46,7 +46,7 @@ func classifyForLane(blobs []oci.Descriptor, isRecall bool) laneKey {
 		smallImageBytes  = 32 << 10 // the first magnitude ends at four times this size
 	)
 	magnitude := bits.Len64(uint64(sum/smallImageBytes)) / bitsPerMagnitude
-	return laneKey{isRecall: isRecall, largestBlob: mirror.ClassifySize(largest), magnitude: magnitude}
+	return laneKey{isRecall: isRecall, largestBlob: queue.ClassifySize(largest), magnitude: magnitude}
 }
 
 // blobCopy is the copy of one blob for one image.
