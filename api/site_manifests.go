@@ -18,6 +18,10 @@ const siteManifestsWeight = 2 << 20
 
 // sendSiteManifests handles POST of sitelist.ManifestsPath. Each manifest that it sends counts as a pull.
 func (s *server) sendSiteManifests(w http.ResponseWriter, r *http.Request, _ string) error {
+	if s.Audit != nil && s.AuditPulls {
+		return oci.ErrUnsupported.Because("the audit log has a line for each pull, so request each manifest from the registry API")
+	}
+
 	var request sitelist.ManifestsRequest
 	if err := decodeJSONBodyUpTo(r, sitelist.MaxManifestsRequestBytes, &request); err != nil {
 		return err

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
+	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -56,6 +58,7 @@ func (s *State) searchBases(d digest.Digest, repo string, n int, use func(*baseS
 	snap := db.NewSnapshot()
 	defer snap.Close()
 	k := newBaseSearch(snap, d, n)
+	k.parsed = &s.readCache.parsed
 	if err := k.run(id, repo); err != nil {
 		return err
 	}
@@ -83,6 +86,7 @@ type targetImage struct {
 // baseSearch is the state of one search for delta bases.
 type baseSearch struct {
 	r          pebble.Reader
+	parsed     *parsedManifests
 	layer      digest.Digest
 	readBudget int // number of manifests that may still be read
 	depth      int // number of images taken from each list of related images
@@ -94,7 +98,9 @@ type baseSearch struct {
 
 // newBaseSearch returns a search whose limits are sized for n results.
 func newBaseSearch(r pebble.Reader, layer digest.Digest, n int) *baseSearch {
-	return &baseSearch{r: r, layer: layer, readBudget: n + n/2, depth: n / 2, seen: map[manifestLocation]bool{}}
+	return &baseSearch{
+		r: r, parsed: &parsedManifests{}, layer: layer, readBudget: n + n/2, depth: n / 2, seen: map[manifestLocation]bool{},
+	}
 }
 
 // baseCandidate is a layer that may serve as a delta base.
@@ -217,6 +223,38 @@ type manifestJSON struct {
 	Annotations map[string]string `json:"annotations"`
 }
 
+// Limits of parsedManifests. One search reads up to half as many, and their bodies take 8 MiB at most.
+const (
+	maxParsedManifests    = 1024
+	maxParsedManifestSize = 8 << 10
+)
+
+// parsedManifests caches the manifests that searches have parsed, which is most of their work. The searches for all layers
+// of an image read the same ones, and so do those for its neighbours. The zero value is ready to use.
+type parsedManifests struct {
+	once  sync.Once
+	cache *lru.Cache[manifestLocation, manifestJSON]
+}
+
+// parse returns the manifest at p, which is empty if body is invalid. The caller must not modify it.
+func (c *parsedManifests) parse(p manifestLocation, body []byte) manifestJSON {
+	c.once.Do(func() {
+		c.cache, _ = lru.New[manifestLocation, manifestJSON](maxParsedManifests) // fails only for a size below 1
+	})
+	doc, isCached := c.cache.Get(p)
+	if isCached {
+		return doc
+	}
+
+	if json.Unmarshal(body, &doc) != nil {
+		return manifestJSON{}
+	}
+	if len(body) <= maxParsedManifestSize {
+		c.cache.Add(p, doc)
+	}
+	return doc
+}
+
 // readManifest reads and parses a manifest, spending one unit of the read budget. If the budget is
 // spent or the body is unavailable or invalid, it returns an empty manifest, and the search
 // continues.
@@ -227,8 +265,8 @@ func (k *baseSearch) readManifest(p manifestLocation) (doc manifestJSON, err err
 	k.readBudget--
 	_, err = get(k.r, repoKey(p.repo, kindManifest, string(p.digest)), func(v []byte) error {
 		m, err := decodeManifest(v)
-		if err != nil || json.Unmarshal(m.body, &doc) != nil {
-			doc = manifestJSON{}
+		if err == nil {
+			doc = k.parsed.parse(p, m.body)
 		}
 		return err
 	})

@@ -29,7 +29,7 @@ func (k *baseSearch) earlierReferrers(im targetImage) (referrers []manifestLocat
 	}
 	// A search of its own leaves the subject's relatives unseen, so that their layers remain candidates.
 	budget := k.readBudget / 4
-	search := &baseSearch{r: k.r, readBudget: budget, depth: budget, seen: map[manifestLocation]bool{}}
+	search := &baseSearch{r: k.r, parsed: k.parsed, readBudget: budget, depth: budget, seen: map[manifestLocation]bool{}}
 	defer func() { k.readBudget -= budget - search.readBudget }()
 	subject, err := search.loadTargetImage(manifestLocation{im.repo, im.subject})
 	if err != nil {
@@ -50,7 +50,10 @@ func (k *baseSearch) earlierReferrers(im targetImage) (referrers []manifestLocat
 // latestReferrerLayers returns the layers that are attached to the latest images of im's repository. A layer that is
 // being pushed has no manifest yet, so it may belong to any kind of referrer.
 func (k *baseSearch) latestReferrerLayers(im targetImage) (layers []digest.Digest, err error) {
-	search := &baseSearch{r: k.r, readBudget: min(k.depth/4, maxNearbyLayers), depth: closestImages, seen: map[manifestLocation]bool{}}
+	search := &baseSearch{
+		r: k.r, parsed: k.parsed, readBudget: min(k.depth/4, maxNearbyLayers), depth: closestImages,
+		seen: map[manifestLocation]bool{},
+	}
 	images, err := search.recentlyTaggedImages(im)
 	if err != nil {
 		return nil, err

@@ -24,6 +24,8 @@ type readCache struct {
 	repos      map[string]map[string]cachedRead // by repository, and by tag or digest; a tag has no colon
 	size       int                              // approximate total, in bytes
 	generation uint64                           // incremented before and after each write, so odd during one
+
+	parsed parsedManifests // by digest, so that no write invalidates them
 }
 
 // repoExistsEntry takes the place of a tag or digest in the empty entry which says that a repository exists.

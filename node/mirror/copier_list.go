@@ -145,6 +145,8 @@ type ListLimits struct {
 	Allow func() error
 	// PrefersDeltas asks for deltas however fast the link is, because its bytes are scarce.
 	PrefersDeltas bool
+	// NewRepositories are those of which the site has served no tag. Their deltas are the least likely to pay.
+	NewRepositories map[string]bool
 	// Borrowed is optional, and has open connections to the centre; see upstream.Config.
 	Borrowed http.RoundTripper
 	// FindManifest is optional, and returns a verified manifest that the centre has sent unasked. After an

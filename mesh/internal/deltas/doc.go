@@ -18,6 +18,7 @@
 //
 //	bases.go           the search for bases, in a zone or in an inventory
 //	empty_base.go      the built-in base from which a delta only compresses its blob
+//	futile.go          fewer attempts for the small layers of new repositories, while none pays
 //	recent.go          the layers that a zone fetched lately, as bases of last resort
 //	search.go          chooses among the offered bases, by content
 //	select.go          the limits of that search, and its form for uploads

@@ -41,6 +41,7 @@ type Receiver struct {
 	disabledReason string       // the delta result that rules out further deltas, or ""
 	needsTokens    bool         // a recipe has failed to reproduce the blob, so only deltaFormatTokens can
 	reported       bool         // the outcome has been counted
+	isGuess        bool         // see NoteGuess
 
 	suspended    chan *rebuildReader // yields the rebuild that waits for the link, and is closed once there is none; may be nil
 	hasSuspended atomic.Bool         // such a rebuild exists; any goroutine may read this
@@ -113,6 +114,9 @@ func (rx *Receiver) RecordResult(node, result string) {
 		result = ResultBroken
 	}
 	rx.reported = true
+	if rx.isGuess {
+		rx.service.futileAttempts.record(result)
+	}
 	rx.service.deltaResults.add(DeltaResult{From: zone, To: rx.service.self.Zone, Result: result})
 	if observe := rx.service.deltaResults.onUpstreamResult; observe != nil && node == peers.UpstreamID {
 		observe(rx.digest, result)

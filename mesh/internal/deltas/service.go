@@ -88,6 +88,7 @@ type Service struct {
 	isInZoneBucket func(ctx context.Context, d digest.Digest) bool
 	holdInCache    func(ctx context.Context, d digest.Digest)
 	recentLayers   recentLayers
+	futileAttempts futileAttempts
 
 	cache        deltaCache
 	sickEncoders sickEncoders

@@ -25,6 +25,9 @@ type deltaState struct {
 	probe          *link.Probe   // nil until a sample of the link has been requested
 	probedZone     string
 	takesNoSamples bool // the layer itself measures the link from the upstream, or a sample has failed
+
+	isInNewRepository bool // see FetchState
+	skipsEmptyBase    bool // deltas of such layers have not paid lately
 }
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
@@ -84,6 +87,14 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	if !dl.mayBeAsLargeAs(MinDeltaSize(dl.minimisesBytes())) {
 		return
 	}
+	isSmall := !dl.mayBeAsLargeAs(deltas.MinAwaitedBlobSize)
+	isGuess := isSmall && s.isInNewRepository && !dl.CountsEveryByte() && !s.HasSaved()
+	if isGuess && !s.AllowsGuess(s.expectedSize) {
+		s.basesLoaded = true
+		s.skipsEmptyBase = true
+		return
+	}
+
 	c := dl.svc.deltas.FindCandidates(dl.digest, dl.read.Repository)
 	s.expectedSize = cmp.Or(s.expectedSize, c.Size)
 	if class == link.Fast && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
@@ -94,6 +105,9 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	}
 	c.Size = s.expectedSize
 	s.basesLoaded, s.bases = true, dl.svc.deltas.FindBasesInZone(ctx, dl.digest, c, sender)
+	if isGuess && len(s.bases) > 0 {
+		s.NoteGuess()
+	}
 	if len(s.bases) > 0 && slices.Contains(c.Earlier, s.bases[0].Digest) && dl.dependsOnBlobKind(zone) {
 		s.PredictKind(ctx, s.bases[0])
 	}
@@ -116,7 +130,8 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 		return deltas.ResultProbing
 	}
 	// The empty base is no reason to measure the link, because most blobs are compressed already.
-	if class == link.Slow && (len(bases) > 0 || (reason == deltas.ResultNoBase && dl.mayBeAsLargeAs(minSize))) {
+	mayUseEmptyBase := reason == deltas.ResultNoBase && dl.mayBeAsLargeAs(minSize) && !dl.delta.skipsEmptyBase
+	if class == link.Slow && (len(bases) > 0 || mayUseEmptyBase) {
 		bases = deltas.OfferEmptyBase(bases)
 	}
 	q.delta = dl.delta.NewRequest(bases, minSize, rate)

@@ -82,6 +82,8 @@ type FetchState struct {
 	// IsFromRemoteCentre marks a site's download from a centre beyond its local network. While nobody waits for it, it takes
 	// a delta at any speed, because the speed of such a link does not tell its price.
 	IsFromRemoteCentre bool
+	// IsInNewRepository marks a download for a site's list in a repository of which the site has served no tag.
+	IsInNewRepository bool
 	// IsBackgroundPaused is set while only bytes that a client waits for may be fetched.
 	IsBackgroundPaused bool
 	// IsLinkAlive is set if other downloads on the same connection receive bytes. This one is then silent only because it is

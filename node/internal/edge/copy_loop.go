@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -274,9 +275,25 @@ func (c *copyLoop) openCopier(under conditions) (err error) {
 	}
 	c.copier, err = c.cfg.NewCopier(mirror.ListLimits{
 		Rate: under.rate, Allow: allow, PrefersDeltas: under.isScarce, Borrowed: c.centre.connections,
-		FindManifest: c.findManifest, RequestManifests: c.requestManifests,
+		FindManifest: c.findManifest, RequestManifests: c.requestManifests, NewRepositories: c.listNewRepositories(),
 	})
 	return err
+}
+
+// listNewRepositories returns mirror.ListLimits.NewRepositories.
+func (c *copyLoop) listNewRepositories() map[string]bool {
+	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
+	if view == nil {
+		return nil
+	}
+
+	isNew := maps.Clone(view.repos)
+	for key, t := range view.Tags {
+		if t.Current.Digest != "" {
+			delete(isNew, parseName(key).Repo)
+		}
+	}
+	return isNew
 }
 
 func (c *copyLoop) closeCopier() {
