@@ -32,7 +32,8 @@ func readRoutes(t *testing.T) map[string]route {
 	if err != nil {
 		t.Fatal(err)
 	}
-	constants := map[string]string{"sitelist.ListPath": sitelist.ListPath, "sitelist.ReportPath": sitelist.ReportPath, "sitelist.EnrolPath": sitelist.EnrolPath}
+	constants := map[string]string{"sitelist.ListPath": sitelist.ListPath, "sitelist.ReportPath": sitelist.ReportPath,
+		"sitelist.ManifestsPath": sitelist.ManifestsPath, "sitelist.EnrolPath": sitelist.EnrolPath}
 	constants["probePath"] = "/v2/" // part of the registry API
 	evaluate := func(e ast.Expr) string {
 		text := types.ExprString(e)

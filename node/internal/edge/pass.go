@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -54,6 +55,8 @@ type pass struct {
 	copied          map[copyKey]copyCounts // see ledger.listCopied
 	recalls         []recall               // those that were open at the start
 	hasFailedToMend bool                   // a lost blob of an earlier image could not be fetched; valid once the pass has ended
+	// confirming limits the calls of ApplierConfig.Confirm, each of which may hold a large manifest in memory.
+	confirming *semaphore.Weighted
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -105,6 +108,7 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 	p := &pass{
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
 		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{}, copied: view.listCopied(),
+		confirming: semaphore.NewWeighted(maxConcurrentParts),
 	}
 	allowed, held := view.splitAllowedAndHeld(opts)
 	p.hasAllEntries = len(allowed)+len(held) == len(p.list.Images)
@@ -270,7 +274,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return p.blockedBy
 	}
 	a := p.applier
-	if err := checkEach(ctx, images, a.confirmImage); err != nil {
+	if err := checkEach(ctx, images, p.confirmImage); err != nil {
 		return err
 	}
 	a.deleting.RLock()
@@ -329,11 +333,15 @@ func checkEach(ctx context.Context, images []sitelist.Image, check func(context.
 	return checks.Wait()
 }
 
-func (a *Applier) confirmImage(ctx context.Context, image sitelist.Image) error {
-	if a.cfg.Confirm == nil {
+func (p *pass) confirmImage(ctx context.Context, image sitelist.Image) error {
+	if p.applier.cfg.Confirm == nil {
 		return nil
 	}
-	return a.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()})
+	if p.confirming.Acquire(ctx, 1) != nil {
+		return context.Cause(ctx)
+	}
+	defer p.confirming.Release(1)
+	return p.applier.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()})
 }
 
 // checkStillComplete returns an error if the mesh lacks a part of an image that it has copied.

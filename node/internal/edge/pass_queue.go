@@ -1,10 +1,11 @@
 package edge
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -15,6 +16,8 @@ const (
 	maxConcurrentImages = 256
 	// maxStartedImages limits the memory of the images that wait for their blobs, and so how many a small image can pass.
 	maxStartedImages = 1024
+	// imagesPerRefill start together once that limit was reached, so that their manifests share a request.
+	imagesPerRefill = 32
 	// maxConcurrentParts is how many attachments of one manifest are compared at a time, and how many images of one group.
 	maxConcurrentParts = 32
 )
@@ -22,38 +25,43 @@ const (
 // imageQueue runs the entries of a pass. Only its manifests tell whether an image is small, so an image that waits for
 // its blobs lets the next one read those.
 type imageQueue struct {
-	started  errgroup.Group
-	count    int            // of the images that were started
-	planning sync.WaitGroup // the images that do not know their missing blobs yet
-	working  chan struct{}  // a semaphore for the images that do not wait for blobs
+	started  sync.WaitGroup
+	places   *semaphore.Weighted // for the images that have started and not ended
+	count    int                 // of the images that were started
+	planning sync.WaitGroup      // the images that do not know their missing blobs yet
+	working  chan struct{}       // a semaphore for the images that do not wait for blobs
 
 	mu    sync.Mutex
 	lanes map[laneKey]*lane
 }
 
 func newImageQueue() *imageQueue {
-	q := &imageQueue{working: make(chan struct{}, maxConcurrentImages), lanes: map[laneKey]*lane{}}
-	q.started.SetLimit(maxStartedImages)
-	return q
+	return &imageQueue{
+		places:  semaphore.NewWeighted(maxStartedImages),
+		working: make(chan struct{}, maxConcurrentImages),
+		lanes:   map[laneKey]*lane{},
+	}
 }
 
 // start waits until there is room for another image, and calls work in the background. Only one goroutine may call it.
 func (q *imageQueue) start(work func(*imageTurn)) {
+	if !q.places.TryAcquire(1) {
+		_ = q.places.Acquire(context.Background(), imagesPerRefill) // the images end with their pass
+		q.places.Release(imagesPerRefill - 1)
+	}
 	q.working <- struct{}{}
 	q.planning.Add(1)
 	q.count++
 	turn := &imageTurn{queue: q, position: q.count, finishPlanning: sync.OnceFunc(q.planning.Done)}
-	q.started.Go(func() error {
+	q.started.Go(func() {
 		work(turn)
 		turn.finishPlanning()
 		<-q.working
-		return nil
+		q.places.Release(1)
 	})
 }
 
-func (q *imageQueue) wait() {
-	_ = q.started.Wait() // the entries hold the errors
-}
+func (q *imageQueue) wait() { q.started.Wait() }
 
 func (q *imageQueue) findOrAddLane(key laneKey) *lane {
 	q.mu.Lock()
