@@ -45,6 +45,7 @@
 //	image_findings.go   the findings in descriptions of images, and in lists of tags
 //	site_names.go       who may see the names of sites
 //	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
+//	site_manifests.go   many manifests in one response, for such a site
 //	health.go           probes, metrics, status and extension discovery
 //
 // The registry API:

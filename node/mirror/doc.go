@@ -42,6 +42,7 @@
 //	copier_attachments.go  its signatures, and the requests that find them
 //	copier_slots.go       how many tags are copied at once
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
+//	copier_list_manifests.go  many of their manifests in one request
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped
 //	copier_list_slots.go  their turns in the upstream's queue
 //	centre.go             how the upstream that is a site's centre differs from others

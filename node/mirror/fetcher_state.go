@@ -40,6 +40,7 @@ func (m *Mirror) DescribeFetch(d digest.Digest) mesh.FetchState {
 		Size:               j.Size,
 		IsMetered:          m.isMetered(j),
 		IsFromRemoteCentre: m.isFromRemoteCentre(j),
+		IsInNewRepository:  j.list != nil && j.list.limits.NewRepositories[j.Repo],
 		IsBackgroundPaused: limitErr != nil,
 		IsLinkAlive:        limitErr == nil && j.isOnlyForList() && j.list.isReceiving(),
 	}
