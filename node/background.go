@@ -15,6 +15,7 @@ type job struct {
 	// interval is the time from the end of one run to the next. It gets up to 10% jitter, so that nodes
 	// that started together do not work in step.
 	interval   time.Duration
+	firstDelay time.Duration          // replaces interval before the first run, unless 0
 	trigger    func() <-chan struct{} // returns a channel that starts a run before the interval ends; may be nil
 	leaderOnly bool                   // a run is skipped unless this node leads when it is due
 	isUrgent   bool                   // a trigger takes effect at once, without timing.minTriggerGap
@@ -52,7 +53,9 @@ func (j job) repeat(ctx context.Context, minTriggerGap time.Duration, isLeader f
 		minTriggerGap = 0
 	}
 
-	for gap := time.Duration(0); j.awaitTurn(ctx, gap); gap = minTriggerGap {
+	interval := cmp.Or(j.firstDelay, j.interval)
+	for gap := time.Duration(0); j.awaitTurn(ctx, interval, gap); gap = minTriggerGap {
+		interval = j.interval
 		if !j.leaderOnly || isLeader() {
 			j.run(ctx)
 		}
@@ -60,8 +63,8 @@ func (j job) repeat(ctx context.Context, minTriggerGap time.Duration, isLeader f
 }
 
 // awaitTurn waits for the end of the interval, or for a trigger after gap. It returns false if ctx ends.
-func (j job) awaitTurn(ctx context.Context, gap time.Duration) bool {
-	due := time.After(j.interval + rand.N(j.interval/10))
+func (j job) awaitTurn(ctx context.Context, interval, gap time.Duration) bool {
+	due := time.After(interval + rand.N(interval/10))
 	var gapEnded <-chan time.Time
 	var triggered <-chan struct{}
 	if j.trigger != nil {

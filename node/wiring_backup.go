@@ -37,6 +37,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		TakeOverBucket: n.bucket.TakeOver,
 		IsOpen:         func() bool { return !n.auth.HasAccounts() },
 		CountSites:     n.fleet.CountSites,
+		BeforeRestore:  func(ctx context.Context) error { return n.auth.CloseIfUnused(ctx) },
 		AfterRestore:   n.adoptRestoredSecrets,
 		UnusedTTL:      n.catalog.LinkAge(),
 		TimeFile:       n.dataDir.Path(datadir.BackupTimeFile),

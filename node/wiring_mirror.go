@@ -32,7 +32,8 @@ func (n *Node) mirrorFeature() feature {
 			},
 		},
 		jobs: []job{
-			{name: "start syncs", interval: time.Minute, run: n.mirror.StartSyncs},
+			// A run that a restart has interrupted continues once gossip has found its coordinator.
+			{name: "start syncs", interval: time.Minute, firstDelay: 5 * time.Second, run: n.mirror.StartSyncs},
 			{name: "finish take-overs", interval: time.Minute, run: n.mirror.FinishTakeOvers},
 		},
 		peerRoutes: func(mux *http.ServeMux) {

@@ -180,6 +180,17 @@ func (a *Authority) CloseAfterUpgrade(ctx context.Context) error {
 	return err
 }
 
+// CloseIfUnused turns the setting open off if accounts override it, so that their loss opens nothing.
+func (a *Authority) CloseIfUnused(ctx context.Context) error {
+	s, err := a.currentSnapshot()
+	if err != nil || s.openness != Opened || (len(s.accounts) == 0 && !s.hasExternalLogin()) {
+		return err
+	}
+
+	_, err = a.settings.Change(ctx, "", OpenSetting(false))
+	return err
+}
+
 // OpenWarnings returns the status warning of a mesh that is open although its operator has not said so.
 func (a *Authority) OpenWarnings() []string {
 	if a.Openness() != OpenByUpgrade {

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
@@ -143,6 +144,8 @@ type ListLimits struct {
 	// Allow is called before each request and each read of a blob. An error ends the download, whose
 	// bytes stay for the next attempt.
 	Allow func() error
+	// BudgetLeft is optional. It returns how many bytes may still cross the link today, and must not block.
+	BudgetLeft func() int64
 	// PrefersDeltas asks for deltas however fast the link is, because its bytes are scarce.
 	PrefersDeltas bool
 	// NewRepositories are those of which the site has served no tag. Their deltas are the least likely to pay.
@@ -192,7 +195,8 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	c.lifetime, c.cancel = context.WithCancelCause(m.background.Context())
 	c.batches.wanted = map[sitelist.ManifestRef]*wantedManifest{}
 	c.largeDiffs = semaphore.NewWeighted(maxLargeDiffs)
-	c.session.maxBytesUnderWay = c.maxBytesUnderWay
+	c.session.lookup.Streams = queue.DefaultStreams
+	c.session.lookup.MaxBytes = c.maxBytesUnderWay
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {
 		if upstream.IsSilent(err) {

@@ -37,8 +37,8 @@ func (c *ListCopier) maxBytesUnderWay() int64 {
 	if c.limits.Rate > 0 {
 		limit = c.limits.Rate / 2
 	}
-	if c.limits.PrefersDeltas {
-		limit = 0
+	if c.limits.BudgetLeft != nil {
+		limit = min(limit, c.limits.BudgetLeft())
 	}
 	return limit
 }

@@ -25,7 +25,7 @@ type copyLimits struct {
 }
 
 // maxRequestedBlobs bounds the connections to the fetchers, whose own queues decide when a blob is downloaded.
-const maxRequestedBlobs = 4 * queue.MaxTransfers
+const maxRequestedBlobs = 2 * queue.MaxTransfers
 
 func newCopyLimits() *copyLimits {
 	return &copyLimits{
@@ -96,8 +96,8 @@ type copySession struct {
 	checkCurrent func() error
 	// abort is called with the last error when the upstream counts as unreachable.
 	abort func(error)
-	// maxBytesUnderWay is optional; see queue.Request.MaxBytes.
-	maxBytesUnderWay func() int64
+	// lookup is how the session's requests wait in the upstream's queue.
+	lookup queue.Request
 
 	mu         sync.Mutex // guards the fields below
 	waiting    int        // goroutines in waitWithReason
@@ -111,6 +111,7 @@ type copySession struct {
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
 	s := &copySession{m: client.m, u: u, client: client, limits: client.limits, abort: func(error) {}}
 	s.checkCurrent = s.checkStillOnline
+	s.lookup.Priority = queue.Background
 	s.retryTurn = make(chan struct{}, 1)
 	return s
 }
@@ -180,7 +181,7 @@ func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, 
 		if err := s.waitForBackoff(ctx); err != nil {
 			return err
 		}
-		release, err := s.limits.queue.Admit(ctx, queue.Request{Priority: queue.Background, MaxBytes: s.maxBytesUnderWay})
+		release, err := s.limits.queue.Admit(ctx, s.lookup)
 		if err != nil {
 			return err
 		}

@@ -44,11 +44,8 @@ print_kill_row() {
   print_row "$1, from the restart after a kill"
 }
 
-# continue_sync: the sync must still be due. The command only spares the wait for the node's next periodic pass.
-continue_sync() {
-  read_sync '., (.state | IN("due", "running", "current"))' >>"$work/commands.log" || return
-  run_at h1 "$flotilla" sync run 'up.example/small/**' && await_sync
-}
+# continue_sync: the node starts the run again by itself.
+continue_sync() { await_json h1 syncs/status '.syncs[0].state == "current"'; }
 
 kill_sync() {
   local blobs

@@ -109,7 +109,7 @@ func (l *lane) enqueue(t *transfer, now time.Time) {
 
 // admitWaiting starts the oldest transfers while they fit. Each class of size may run one beside those.
 func (l *lane) admitWaiting(maxTransfers int, now time.Time) {
-	for t := l.findOldest(); t != nil && l.running < maxTransfers && l.fits(t); t = l.findOldest() {
+	for t := l.findOldest(); t != nil && l.running < max(maxTransfers, t.Streams) && l.fits(t); t = l.findOldest() {
 		l.start(t, now)
 	}
 

@@ -35,7 +35,7 @@ type Request struct {
 	Kind     Kind
 	Size     int64 // of a blob, in bytes
 
-	// Streams, unless 0, replaces DefaultStreams, for a rate that so many downloads cannot share.
+	// Streams, unless 0, replaces DefaultStreams, and also holds after BackOff. A site sets it by its rate.
 	Streams int
 	// MaxBytes is optional, and limits the window of the request's lane, for a rate or a budget: bytes under way cross
 	// the link even if nobody reads them. It is called under the queue's lock.

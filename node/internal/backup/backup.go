@@ -67,6 +67,8 @@ type Config struct {
 	TakeOverBucket func(ctx context.Context, r io.Reader, placed time.Time, req admin.BucketTakeOver) error
 	// IsOpen reports whether the mesh has no accounts.
 	IsOpen func() bool
+	// BeforeRestore is optional, and runs before the metadata is replaced. An error ends the restore.
+	BeforeRestore func(context.Context) error
 	// CountSites returns the number of sites that follow the mesh.
 	CountSites func() int
 	// AfterRestore is called once the mesh has the restored metadata, and returns warnings for the operator.

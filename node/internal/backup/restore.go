@@ -239,6 +239,12 @@ const headSize = 4 << 10
 
 // restoreMetadata restores the catalog from entry, and adds to restored what the operator must know about it.
 func (a *Archiver) restoreMetadata(ctx context.Context, load metadataLoader, entry *lastEntryReader, blobsUsedSince time.Time, restored *admin.Restored) error {
+	if a.cfg.BeforeRestore != nil {
+		if err := a.cfg.BeforeRestore(ctx); err != nil {
+			return err
+		}
+	}
+
 	wasOpen := a.cfg.IsOpen()
 	head, err := io.ReadAll(io.LimitReader(entry, headSize))
 	if err == nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -161,6 +162,18 @@ func (s *Site) BackgroundLimits() (rate int64, err error) {
 	return limits.Rate, f.checkMayCopy()
 }
 
+// budgetLeft implements mirror.ListLimits.BudgetLeft.
+func (f *follower) budgetLeft() int64 {
+	f.mu.Lock()
+	budget := f.schedule.Budget
+	f.mu.Unlock()
+
+	if budget == 0 {
+		return math.MaxInt64
+	}
+	return budget - f.usedToday()
+}
+
 // usedToday returns the bytes that count against today's budget.
 func (f *follower) usedToday() int64 {
 	f.mu.Lock()
@@ -276,6 +289,7 @@ func (c *copyLoop) openCopier(under conditions) (err error) {
 	c.copier, err = c.cfg.NewCopier(mirror.ListLimits{
 		Rate: under.rate, Allow: allow, PrefersDeltas: under.isScarce, Borrowed: c.centre.connections,
 		FindManifest: c.findManifest, RequestManifests: c.requestManifests, NewRepositories: c.listNewRepositories(),
+		BudgetLeft: c.budgetLeft,
 	})
 	return err
 }
