@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
@@ -53,7 +54,9 @@ const (
 	// maxCompletionBytes is the most that the mesh fetches for an image without being asked. A client may
 	// want only one file of a large model.
 	maxCompletionBytes = 16 << 30
-	completionAttempts = 10 // with the default delays, they take about 20 minutes
+	// maxCompletedBlobsAtOnce limits the blobs of one image that wait for the upstream's queue, or run.
+	maxCompletedBlobsAtOnce = 64
+	completionAttempts      = 10 // with the default delays, they take about 20 minutes
 	// pullReportPauses is how long a reported image is not reported again, as a multiple of
 	// Config.Pause: a minute by default.
 	pullReportPauses = 12
@@ -186,7 +189,7 @@ func (o *upstreamClient) completeImage(ctx context.Context, q lookupRequest, d d
 	return o.fetchMissingBlobs(ctx, q.Repo, q.Name, image)
 }
 
-// fetchMissingBlobs caches the missing blobs of an image, one after another, unless they exceed
+// fetchMissingBlobs caches the missing blobs of an image, unless they exceed
 // maxCompletionBytes in total. For blobs that the mesh has from other repositories, it obtains the proof of
 // access now, because that would be impossible during an upstream outage.
 func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name string, image cachedImage) error {
@@ -197,30 +200,63 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 			return nil
 		}
 	}
-	for _, b := range image.Blobs {
-		req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion, isAdmitted: true}
-		state := newProgress()
-		if slices.ContainsFunc(image.missing, func(missing oci.Descriptor) bool { return missing.Digest == b.Digest }) {
-			release, err := o.limits.admitBackgroundBlob(ctx, b.Size)
-			if err != nil {
-				return err
-			}
-			// Not requestFetch: a client that joined that job would not raise its priority at the fetcher.
-			_, err = o.m.fetchOnAnyNode(ctx, o.u, req, state)
-			release()
-			if err != nil {
-				return err
-			}
-		}
-		if state.hasStarted.Load() {
-			continue // the fetcher has recorded the download
-		}
-		if err := o.m.authorizeBlob(ctx, o.u, req, true); err != nil {
+
+	// One download goes first, so that an upstream that fails gets no burst of requests.
+	isMissing := digestSet{}
+	for _, b := range image.missing {
+		isMissing[b.Digest] = true
+	}
+	rest := image.Blobs
+	if len(image.missing) > 0 {
+		first := image.missing[0]
+		if err := o.completeBlob(ctx, repo, name, first, true); err != nil {
 			return err
 		}
-		o.m.provenance.RecordIfAuthorized(ctx, repo, b.Digest, false)
+		rest = slices.DeleteFunc(slices.Clone(rest), func(b oci.Descriptor) bool { return b.Digest == first.Digest })
 	}
+
+	// A failure cancels the blobs that wait. Downloads that have begun go on at their fetchers.
+	blobs, blobCtx := errgroup.WithContext(ctx)
+	blobs.SetLimit(maxCompletedBlobsAtOnce)
+	for _, b := range rest {
+		blobs.Go(func() error { return o.completeBlob(blobCtx, repo, name, b, isMissing[b.Digest]) })
+	}
+	if err := blobs.Wait(); err != nil {
+		return err
+	}
+
 	o.addCacheCopies(ctx, repo, image.Blobs)
+	return nil
+}
+
+// completeBlob is fetchMissingBlobs for one blob.
+func (o *upstreamClient) completeBlob(ctx context.Context, repo, name string, b oci.Descriptor, isMissing bool) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+
+	req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion, isAdmitted: true}
+	state := newProgress()
+	if isMissing {
+		release, err := o.limits.admitBackgroundBlob(ctx, b.Size)
+		if err != nil {
+			return err
+		}
+		// Not requestFetch: a client that joined that job would not raise its priority at the fetcher.
+		_, err = o.m.fetchOnAnyNode(ctx, o.u, req, state)
+		release()
+		if err != nil {
+			return err
+		}
+	}
+	if state.hasStarted.Load() {
+		return nil // the fetcher has recorded the download
+	}
+
+	if err := o.m.authorizeBlob(ctx, o.u, req, true); err != nil {
+		return err
+	}
+	o.m.provenance.RecordIfAuthorized(ctx, repo, b.Digest, false)
 	return nil
 }
 

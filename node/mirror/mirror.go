@@ -193,6 +193,7 @@ type Mirror struct {
 	meshCopies        jobGroup // FromMesh requests that this node runs
 	streamedBlobs     jobGroup // downloads that this node passes to a client without storing them
 	copyLimits        limitsByUpstream
+	placements        placements
 	backgroundLimiter *rate.Limiter                // limits background downloads; nil for no limit
 	centreLimiter     atomic.Pointer[rate.Limiter] // see limiterForCentre
 

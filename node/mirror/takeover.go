@@ -6,16 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
@@ -26,6 +26,9 @@ const adoptionWait = 10 * time.Second
 
 // maxAdoptedRepositories limits the repositories that are adopted at once.
 const maxAdoptedRepositories = 16
+
+// maxAdoptedBlobs limits the blobs of all repositories that wait for their placement or their link.
+const maxAdoptedBlobs = 256
 
 // TakenOverName returns the mesh's name for a repository of a registry that was taken over; see
 // upstreams.Set.TakenOverName.
@@ -145,7 +148,7 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 		current := m.upstreams.Current().ByFolder(u.Folder)
 		return current != nil && current.Adopted
 	}
-	locks := new(blobLocks)
+	blobSlots := semaphore.NewWeighted(maxAdoptedBlobs)
 	var adoptions errgroup.Group
 	adoptions.SetLimit(maxAdoptedRepositories)
 	for repo := range images {
@@ -153,7 +156,7 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 			break
 		}
 		adoptions.Go(func() error {
-			n, err := m.adoptRepository(ctx, u, repo, images[repo], locks)
+			n, err := m.adoptRepository(ctx, u, repo, images[repo], blobSlots)
 			if err == nil && m.DateTags != nil {
 				err = m.DateTags(ctx, repo, began, syncs.CompareVersions)
 			}
@@ -187,41 +190,24 @@ type storedImage struct {
 	isTagged bool
 }
 
-// blobLocks keeps repositories that share a blob from sending it to its owners at the same time. The blobs whose digests
-// end in the same two digits share a lock.
-type blobLocks [256]lock.Mutex
-
-func (l *blobLocks) lock(d digest.Digest) (unlock func()) {
-	i, _ := strconv.ParseUint(string(d[len(d)-2:]), 16, 8) // the digests of a stored manifest are valid
-	l[i].Lock()
-	return l[i].Unlock
-}
-
 // adoptRepository permanently links each blob of the images, if the mesh has it and repo may use it.
 func (m *Mirror) adoptRepository(
-	ctx context.Context, u *upstreamConfig, repo string, images []storedImage, locks *blobLocks,
+	ctx context.Context, u *upstreamConfig, repo string, images []storedImage, blobSlots *semaphore.Weighted,
 ) (incomplete int, err error) {
-	isAbsent := map[digest.Digest]bool{}
-	var failure error // of a blob that may exist; the remaining ones are not tried
-	adopt := func(b oci.Descriptor) error {
-		if failure == nil && !isAbsent[b.Digest] {
-			failure = m.promoteCachedBlob(ctx, u, repo, b, locks)
-			if errors.Is(failure, oci.ErrBlobUnknown) {
-				isAbsent[b.Digest] = true
-				failure = nil
-			}
-		}
-		return cmp.Or(failure, absentUnless(!isAbsent[b.Digest]))
+	absent, err := m.promoteBlobsOfImages(ctx, u, repo, images, blobSlots)
+	if err != nil {
+		return 0, err
 	}
+
 	for _, image := range images {
-		parts, err := oci.Check(oci.Walk(ctx, image.digest, m.localLoader(repo), oci.WalkFilter{}), adopt)
-		if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrUnsupported) {
-			err = failure
+		if !image.isTagged {
+			continue
 		}
+		parts, err := m.checkAdoptedImage(ctx, repo, image, func(b oci.Descriptor) error { return absentUnless(!absent[b.Digest]) })
 		if err != nil {
 			return incomplete, err
 		}
-		if !parts.IsComplete() && image.isTagged {
+		if !parts.IsComplete() {
 			incomplete++
 			m.Log.Warn("the mesh lacks parts of an image of a registry that it has taken over", "repository", repo, "digest", image.digest)
 		}
@@ -229,12 +215,58 @@ func (m *Mirror) adoptRepository(
 	return incomplete, nil
 }
 
+// promoteBlobsOfImages calls promoteCachedBlob for many blobs at once, and returns those that are absent. After the
+// failure of a blob that may exist, it starts no further one.
+func (m *Mirror) promoteBlobsOfImages(
+	ctx context.Context, u *upstreamConfig, repo string, images []storedImage, slots *semaphore.Weighted,
+) (absent digestSet, err error) {
+	absent = digestSet{}
+	var mu sync.Mutex // guards absent
+	promote := func(b oci.Descriptor) error {
+		defer slots.Release(1)
+		if err := m.promoteCachedBlob(ctx, u, repo, b); !errors.Is(err, oci.ErrBlobUnknown) {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		absent[b.Digest] = true
+		return nil
+	}
+
+	promotions, untilFailure := errgroup.WithContext(ctx)
+	isStarted := digestSet{}
+	start := func(b oci.Descriptor) error {
+		if isStarted[b.Digest] {
+			return nil
+		}
+		if err := slots.Acquire(untilFailure, 1); err != nil {
+			return err
+		}
+		isStarted[b.Digest] = true
+		promotions.Go(func() error { return promote(b) })
+		return nil
+	}
+	for i := 0; i < len(images) && err == nil; i++ {
+		_, err = m.checkAdoptedImage(ctx, repo, images[i], start)
+	}
+	return absent, cmp.Or(promotions.Wait(), err)
+}
+
+// checkAdoptedImage is oci.Check for an image of repo. A manifest that is gone or invalid is no error.
+func (m *Mirror) checkAdoptedImage(
+	ctx context.Context, repo string, image storedImage, lookUp oci.BlobLookup,
+) (oci.Completeness, error) {
+	parts, err := oci.Check(oci.Walk(ctx, image.digest, m.localLoader(repo), oci.WalkFilter{}), lookUp)
+	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrUnsupported) {
+		return parts, nil
+	}
+	return parts, err
+}
+
 // promoteCachedBlob replicates a cached blob and links it permanently to repo, as if it had been pushed. It
 // returns ErrBlobUnknown if no member has the blob, or if the blob belongs to a restricted repository and the
 // upstream never sent it.
-func (m *Mirror) promoteCachedBlob(
-	ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor, locks *blobLocks,
-) error {
+func (m *Mirror) promoteCachedBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
 	if m.isKept(ctx, repo, b) {
 		return nil
 	}
@@ -243,8 +275,6 @@ func (m *Mirror) promoteCachedBlob(
 		if err := m.authorizeBlob(ctx, u, request, true); err != nil {
 			return err
 		}
-		unlock := locks.lock(b.Digest)
-		defer unlock()
-		return m.blobs.Adopt(ctx, b.Digest)
+		return m.placements.run(ctx, b, func() error { return m.blobs.Adopt(ctx, b.Digest) })
 	})
 }

@@ -65,7 +65,7 @@ func (rc *Reconciler) Prefetch(ctx context.Context, repo string, d digest.Digest
 	return err
 }
 
-// KeepPinned downloads those of ds that this node lacks and must keep only for a pin.
+// KeepPinned downloads those of ds that this node lacks and must keep only for a pin. Concurrent calls share one limit.
 func (rc *Reconciler) KeepPinned(ctx context.Context, repo string, ds []digest.Digest) error {
 	kept, err := rc.keptOnlyForPins(rc.self.Members.Ring(), ds)
 	if err != nil {
@@ -84,25 +84,26 @@ func (rc *Reconciler) KeepPinned(ctx context.Context, repo string, ds []digest.D
 		copy(sizes, known)
 	}
 
-	window := rc.newCopyWindow()
-	failed := make(chan error, len(missing))
+	window := rc.pinWindow.join(rc.newCopyWindow)
+	defer rc.pinWindow.leave()
+
+	var all error
+	started := 0
+	results := make(chan error, len(missing))
 	for i, d := range missing {
-		err := window.start(ctx, sizes[i], func() bool {
+		all = window.start(ctx, sizes[i], func() bool {
 			err := rc.fetchPinned(ctx, repo, d)
-			failed <- err
+			results <- err
 			return err == nil
 		})
-		if err != nil {
-			failed <- err
+		if all != nil {
 			break
 		}
+		started++
 	}
-	window.wait()
 
-	close(failed)
-	var all error
-	for err := range failed {
-		all = errors.Join(all, err)
+	for range started {
+		all = errors.Join(all, <-results)
 	}
 	return all
 }

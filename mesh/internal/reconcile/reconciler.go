@@ -43,6 +43,7 @@ type Reconciler struct {
 	report          healthReport
 	failures        failureLog
 	missingPins     missingPins
+	pinWindow       sharedWindow // of all calls of KeepPinned
 
 	evictableBytes atomic.Int64 // the surplus copies, as the last pass or eviction left them
 	memberRooms    sync.Map     // member ID -> int64, the last Holdings.Room of each member that lacks ample room

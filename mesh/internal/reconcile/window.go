@@ -49,6 +49,31 @@ func (rc *Reconciler) newCopyWindow() *copyWindow {
 	return w
 }
 
+// sharedWindow is one copyWindow for the callers that run at the same time. The next caller after a pause gets a new one,
+// because the link may have changed. The zero value is ready to use.
+type sharedWindow struct {
+	mu     sync.Mutex
+	window *copyWindow
+	users  int
+}
+
+// join returns the window. The caller calls leave when its own copies have ended.
+func (s *sharedWindow) join(newWindow func() *copyWindow) *copyWindow {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.users == 0 {
+		s.window = newWindow()
+	}
+	s.users++
+	return s.window
+}
+
+func (s *sharedWindow) leave() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.users--
+}
+
 // start waits for room, and then runs makeCopy in the background. It fails only if ctx ends first. A size that is not
 // positive is unknown.
 func (w *copyWindow) start(ctx context.Context, size int64, makeCopy func() (isMade bool)) error {

@@ -1,6 +1,7 @@
 package prefetch
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,8 +13,10 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	upstreamqueue "github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -21,9 +24,9 @@ import (
 const FetchPath = "/node/fetch"
 
 const (
-	maxFetchRequestSize = 1 << 20       // bytes
-	maxQueuedBlobs      = MaxImageParts // further blobs are dropped
-	parallelBlobFetches = 4             // hides the latency of small blobs
+	maxFetchRequestSize = 1 << 20                    // bytes
+	maxQueuedBlobs      = MaxImageParts              // further blobs are dropped
+	parallelBlobFetches = upstreamqueue.MaxTransfers // which wait for their turn, or run
 )
 
 // fetchRequest is the body of a request to FetchPath. It is neither stored nor retried: a
@@ -31,6 +34,8 @@ const (
 type fetchRequest struct {
 	Repo    string          `json:"repo"`
 	Digests []digest.Digest `json:"digests"`
+	// Sizes has those of Digests, in bytes. Version 0.10 sends none, and its blobs count as large.
+	Sizes []int64 `json:"sizes,omitempty"`
 }
 
 // FetchAt implements api.Sites. Each missing blob is fetched by the live node that coordinates
@@ -44,11 +49,11 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 		return err
 	}
 	ring := s.cfg.Members.Ring()
-	blobsByNode := map[string][]digest.Digest{}
-	for _, d := range missing {
-		for _, node := range ring.Head(d, zone) {
+	blobsByNode := map[string][]admin.ImagePart{}
+	for _, blob := range missing {
+		for _, node := range ring.Head(blob.Digest, zone) {
 			if !node.Down && !node.Leaves {
-				blobsByNode[node.ID] = append(blobsByNode[node.ID], d)
+				blobsByNode[node.ID] = append(blobsByNode[node.ID], blob)
 				break
 			}
 		}
@@ -57,7 +62,11 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 		return oci.ErrUnavailable.Because(reasonZoneDown)
 	}
 	for id, blobs := range blobsByNode {
-		request := fetchRequest{Repo: repo, Digests: blobs}
+		request := fetchRequest{Repo: repo}
+		for _, blob := range blobs {
+			request.Digests = append(request.Digests, blob.Digest)
+			request.Sizes = append(request.Sizes, blob.Size)
+		}
 		if id == s.cfg.ID {
 			s.enqueueBlobs(request)
 		} else if err := peer.Call(ctx, s.cfg.Client, peer.Request{Node: id, Path: FetchPath, JSON: request}, nil); err != nil {
@@ -70,7 +79,7 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 // listMissingBlobs returns the blobs of an image and its attachments that zone lacks. For a mirrored image it
 // first fetches the manifests from the upstream. If that fails, it uses the manifests that the mesh has,
 // unless they omit a selected platform.
-func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (missing []digest.Digest, err error) {
+func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (missing []admin.ImagePart, err error) {
 	refs := []oci.Reference{ref}
 	var fetchErr error
 	if s.cfg.Mirror.Wants(repo) {
@@ -95,7 +104,11 @@ func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Ref
 		if err != nil {
 			return nil, err
 		}
-		missing = append(missing, location.MissingAt(zone)...)
+		for _, part := range location.Parts {
+			if part.State == admin.PartPlaced && len(part.Holders[zone]) == 0 {
+				missing = append(missing, part)
+			}
+		}
 	}
 	return missing, nil
 }
@@ -132,14 +145,26 @@ func (s *Service) FetchHandler(writeError func(http.ResponseWriter, error)) http
 }
 
 func (s *Service) enqueueBlobs(request fetchRequest) {
-	for _, d := range request.Digests {
-		s.queue.addWithLimit(task{kind: taskBlob, repo: request.Repo, digest: d}, maxQueuedBlobs)
+	for i, d := range request.Digests {
+		t := task{kind: taskBlob, repo: request.Repo, digest: d}
+		if i < len(request.Sizes) {
+			t.size = request.Sizes[i]
+		}
+		s.queue.addWithLimit(t, maxQueuedBlobs)
 	}
 }
 
 // fetchRequestedBlob caches the blob of a taskBlob on this node, and logs a failure. It always returns nil,
 // because such a task is not retried.
 func (w *worker) fetchRequestedBlob(ctx context.Context, t task, _ bool) error {
+	size := cmp.Or(max(t.size, 0), upstreamqueue.UnknownSize)
+	turn := upstreamqueue.Request{Priority: upstreamqueue.Background, Kind: upstreamqueue.Blob, Size: size}
+	release, err := w.fetchTurns.Admit(ctx, turn)
+	if err != nil {
+		return nil // the node is stopping
+	}
+	defer release()
+
 	if err := w.cacheBlob(ctx, t.repo, t.digest); err != nil && ctx.Err() == nil {
 		w.cfg.Log.Info("could not fetch a blob that this zone was asked to have", "repository", t.repo, "digest", t.digest, "error", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 	"sync"
 	"time"
 
@@ -20,6 +21,8 @@ const (
 	tagsPerInterval = 10_000
 	// parallelFollows keeps an upstream that hangs from delaying the pins of all others.
 	parallelFollows = 4
+	// parallelTagFollows is higher, because a list has a rule for each image, and such a check asks for only one tag.
+	parallelTagFollows = 32
 )
 
 // follower checks the pins on mirrored names at their upstreams, while this node is the Raft leader.
@@ -43,7 +46,11 @@ type followSchedule struct {
 }
 
 func (r followRule) task() task {
-	return task{kind: taskFollow, repo: r.repo, tag: r.tag, platform: r.platform}
+	kind := taskFollow
+	if r.tag != "" && !strings.Contains(r.repo+r.tag, "*") {
+		kind = taskFollowTag
+	}
+	return task{kind: kind, repo: r.repo, tag: r.tag, platform: r.platform}
 }
 
 // makeAllDue makes every rule due, because an upstream's settings have changed.
@@ -83,7 +90,7 @@ func (f *follower) enqueueDue() {
 	}
 }
 
-// checkUpstreamIfDue handles a taskFollow. It checks the rule against its upstream if a check is due, or if
+// checkUpstreamIfDue handles both kinds of follow task. It checks the rule against its upstream if that is due, or if
 // the rule's tags in the mesh have changed, as when a client has pulled a new tag. A failed check does not
 // fail the task: the rule's schedule retries it, with a back-off that is capped at the check interval.
 func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error {

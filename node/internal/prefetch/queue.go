@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
@@ -21,6 +22,7 @@ const (
 	taskRelease                   // remove the provisional links of repo that nothing requires
 	taskScanRepo                  // compare the pins with the images of repo
 	taskFollow                    // compare the followRule of repo, tag and platform with the upstream
+	taskFollowTag                 // taskFollow for a rule without a wildcard, as of an image in a list
 	taskSummary                   // find the pins that the metadata shows to be incomplete
 	taskBlob                      // make a cached copy of the blob repo@digest
 	numTaskKinds                  // not a kind
@@ -33,6 +35,7 @@ type task struct {
 	tag      string
 	platform string
 	digest   digest.Digest
+	size     int64 // of the blob of a taskBlob; 0 if it is unknown
 }
 
 // maxRetryDelay caps the back-off of a task.
@@ -125,24 +128,29 @@ func (q *queue) pushAfterLocked(t task, delay time.Duration, isBackoff bool) {
 
 func (q *queue) pushLocked(t task) {
 	q.ready[t.kind] = append(q.ready[t.kind], t)
-	q.wakeWorker(t.kind)
-}
-
-func (q *queue) wakeWorker(kind taskKind) {
-	backoff.Wake(q.wake[kind])
+	backoff.Wake(q.wake[t.kind])
 }
 
 // taskHandler runs a task. isRetry is true if the task failed before and has waited since.
 type taskHandler func(ctx context.Context, t task, isRetry bool) error
 
-// serve runs the tasks of one kind, one at a time, until ctx ends. Several goroutines may serve
-// the same kind. firstDelay is the back-off after a task's first failure.
-func (q *queue) serve(ctx context.Context, kind taskKind, firstDelay time.Duration, handle taskHandler) {
-	for ctx.Err() == nil {
+// serve starts the tasks of one kind in their order, at most limit at once. It returns when ctx and these tasks have ended.
+// firstDelay is the back-off after a task's first failure.
+func (q *queue) serve(ctx context.Context, kind taskKind, limit int64, firstDelay time.Duration, handle taskHandler) {
+	var running sync.WaitGroup
+	defer running.Wait()
+
+	slots := semaphore.NewWeighted(limit)
+	for slots.Acquire(ctx, 1) == nil {
 		if t, isRetry, ok := q.pop(kind); ok {
-			q.finish(t, handle(ctx, t, isRetry), firstDelay)
+			running.Go(func() {
+				defer slots.Release(1)
+				q.finish(t, handle(ctx, t, isRetry), firstDelay)
+			})
 			continue
 		}
+
+		slots.Release(1)
 		select {
 		case <-q.wake[kind]:
 		case <-ctx.Done():
@@ -159,9 +167,6 @@ func (q *queue) pop(kind taskKind) (t task, isRetry, ok bool) {
 	}
 	t = q.ready[kind][0]
 	q.ready[kind] = q.ready[kind][1:]
-	if len(q.ready[kind]) > 0 {
-		q.wakeWorker(kind)
-	}
 	e := q.entries[t]
 	e.isRunning = true
 	return t, e.isRetry, true

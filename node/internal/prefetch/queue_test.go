@@ -15,7 +15,7 @@ func TestQueueBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q, image, began := newQueue(), task{kind: taskImage, repo: "app"}, time.Now()
 		var runs []string
-		go q.serve(t.Context(), taskImage, 2*time.Minute, func(_ context.Context, _ task, isRetry bool) error {
+		go q.serve(t.Context(), taskImage, 1, 2*time.Minute, func(_ context.Context, _ task, isRetry bool) error {
 			runs = append(runs, fmt.Sprint(time.Since(began).Minutes(), isRetry))
 			if len(runs) < 6 {
 				return errNotYet
@@ -38,7 +38,7 @@ func TestQueueDelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q, release, began := newQueue(), task{kind: taskRelease, repo: "app"}, time.Now()
 		runs := make(chan float64, 10)
-		go q.serve(t.Context(), taskRelease, time.Hour, func(context.Context, task, bool) error {
+		go q.serve(t.Context(), taskRelease, 1, time.Hour, func(context.Context, task, bool) error {
 			runs <- time.Since(began).Seconds()
 			time.Sleep(4 * time.Second)
 			return nil
@@ -66,7 +66,7 @@ func TestQueueCoalesces(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q, proceed, runs := newQueue(), make(chan struct{}), make(chan string, 10)
 		for _, kind := range []taskKind{taskImage, taskBlob} {
-			go q.serve(t.Context(), kind, time.Second, func(_ context.Context, t task, _ bool) error {
+			go q.serve(t.Context(), kind, 1, time.Second, func(_ context.Context, t task, _ bool) error {
 				runs <- t.repo
 				<-proceed
 				return nil

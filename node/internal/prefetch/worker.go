@@ -13,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	upstreamqueue "github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -27,6 +28,11 @@ const (
 	maxImageEvents = 1000
 	// maxRepoEvents is the size of the queue from which on a scan replaces the tasks of further repositories.
 	maxRepoEvents = 10_000
+
+	// parallelImages is high, because a small image only waits for round trips. Packages mirror and mesh decide
+	// how many of the images' blobs are copied at once.
+	parallelImages   = 64
+	parallelReleases = 16
 )
 
 // errNotYet makes a task run again later without a log line: it waits for another node or event.
@@ -101,7 +107,8 @@ func (s *Service) addRepoTask(kind taskKind, repo string) {
 type worker struct {
 	*Service
 	follower      *follower
-	scanned       scanInputs // of the last successful scan; used only by scan
+	fetchTurns    upstreamqueue.Queue // of the blobs of fetch requests
+	scanned       scanInputs          // of the last successful scan; used only by scan
 	isFullScanDue atomic.Bool
 	// hasLeftToLeader means that this node left a release, or an image for sites, to the leader. If it becomes
 	// the leader, it scans, because the last one may not have finished.
@@ -116,9 +123,9 @@ func (s *Service) Run(ctx context.Context) {
 	defer s.repoTaskDelay.Store(0)
 	var running sync.WaitGroup
 	defer running.Wait()
-	start := func(kind taskKind, failure string, handle taskHandler) {
+	start := func(kind taskKind, limit int64, failure string, handle taskHandler) {
 		running.Go(func() {
-			s.queue.serve(ctx, kind, s.retryDelay(), func(ctx context.Context, t task, isRetry bool) error {
+			s.queue.serve(ctx, kind, limit, s.retryDelay(), func(ctx context.Context, t task, isRetry bool) error {
 				err := handle(ctx, t, isRetry)
 				if err != nil && ctx.Err() == nil && !errors.Is(err, errNotYet) && !errors.Is(err, mirror.ErrReleaseNotDue) {
 					s.cfg.Log.Info(failure+"; retrying", "repository", t.repo, "tag", t.tag, "digest", t.digest, "error", err)
@@ -127,18 +134,20 @@ func (s *Service) Run(ctx context.Context) {
 			})
 		})
 	}
-	start(taskScan, "could not compare the pins with the stored images", w.scanPins)
-	start(taskImage, "a pinned image is still incomplete", w.fetchPinnedBlobs)
-	start(taskSiteImage, "an image that is pinned for sites is still incomplete", w.fetchSiteImage)
-	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnpinnedLinks)
-	start(taskScanRepo, "could not compare the pins with the stored images", w.scanRepo)
-	start(taskSummary, "could not compare the pins with the stored images", s.summarizePins)
-	for range parallelFollows {
-		start(taskFollow, "could not compare a pin with its upstream", w.follower.checkUpstreamIfDue)
-	}
-	for range parallelBlobFetches {
-		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
-	}
+
+	fetchImage := serializeCostly(w.hasLargeManifests, w.fetchPinnedBlobs)
+	fetchSiteImage := serializeCostly(w.hasLargeManifests, w.fetchSiteImage)
+	release := serializeCostly(w.hasManyTags, w.releaseUnpinnedLinks)
+	start(taskScan, 1, "could not compare the pins with the stored images", w.scanPins)
+	start(taskImage, parallelImages, "a pinned image is still incomplete", fetchImage)
+	start(taskSiteImage, parallelImages, "an image that is pinned for sites is still incomplete", fetchSiteImage)
+	start(taskRelease, parallelReleases, "could not release an image that is no longer pinned", release)
+	start(taskScanRepo, 1, "could not compare the pins with the stored images", w.scanRepo)
+	start(taskSummary, 1, "could not compare the pins with the stored images", s.summarizePins)
+	start(taskFollow, parallelFollows, "could not compare a pin with its upstream", w.follower.checkUpstreamIfDue)
+	start(taskFollowTag, parallelTagFollows, "could not compare a pin with its upstream", w.follower.checkUpstreamIfDue)
+	start(taskBlob, parallelBlobFetches, "", w.fetchRequestedBlob) // it logs its own failures
+
 	scans := time.NewTicker(scanInterval)
 	leaderChecks := time.NewTicker(s.retryDelay())
 	defer scans.Stop()
