@@ -76,7 +76,7 @@ func TestImagesOfAPinnedListShareRoundTrips(t *testing.T) {
 		}
 
 		pin := admin.Pin{Zone: "b", List: "shop", Names: admin.NameList(strings.Join(names, "\n"))}
-		m.expectRoundTrips("a pin of a list", 45, func() error {
+		m.expectRoundTrips("a pin of a list", 40, func() error {
 			m.pin(1, pin)
 			return awaitLinks(true)
 		})
@@ -128,10 +128,10 @@ func TestLayersOfAMirroredImageShareRoundTrips(t *testing.T) {
 		const repo = "up.example/app"
 		m := newDistantMesh(t)
 		upstream := m.addDistantUpstream()
-		img := upstream.Image("app", "amd64", layerSizes(40), "v1")
+		img := upstream.Image("app", "amd64", layerSizes(60), "v1")
 
-		m.expectRoundTrips("the completion of a pulled image", 25, func() error { return m.pullFirstLayer(repo) })
-		m.expectRoundTrips("its fetch into a zone", 15, func() error {
+		m.expectRoundTrips("the completion of a pulled image", 36, func() error { return m.pullFirstLayer(repo) })
+		m.expectRoundTrips("its fetch into a zone", 24, func() error {
 			if err := m.operator.Prefetch(t.Context(), client.ImageQuery{Repo: repo, Ref: "v1", Zone: "c"}); err != nil {
 				return err
 			}
@@ -139,7 +139,7 @@ func TestLayersOfAMirroredImageShareRoundTrips(t *testing.T) {
 		})
 		expectOneDownloadEach(t, upstream)
 
-		m.expectRoundTrips("its take-over", 30, func() error {
+		m.expectRoundTrips("its take-over", 40, func() error {
 			if _, err := m.operator.TakeOver(t.Context(), "up.example", true); err != nil {
 				return err
 			}
