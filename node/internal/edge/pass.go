@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -53,6 +55,8 @@ type pass struct {
 	copied          map[copyKey]copyCounts // see ledger.listCopied
 	recalls         []recall               // those that were open at the start
 	hasFailedToMend bool                   // a lost blob of an earlier image could not be fetched; valid once the pass has ended
+	// confirming limits the calls of ApplierConfig.Confirm, each of which may hold a large manifest in memory.
+	confirming *semaphore.Weighted
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -104,6 +108,7 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 	p := &pass{
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
 		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{}, copied: view.listCopied(),
+		confirming: semaphore.NewWeighted(maxConcurrentParts),
 	}
 	allowed, held := view.splitAllowedAndHeld(opts)
 	p.hasAllEntries = len(allowed)+len(held) == len(p.list.Images)
@@ -269,7 +274,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return p.blockedBy
 	}
 	a := p.applier
-	if err := a.confirmImages(ctx, images); err != nil {
+	if err := checkEach(ctx, images, p.confirmImage); err != nil {
 		return err
 	}
 	a.deleting.RLock()
@@ -290,10 +295,9 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 				return err
 			}
 		}
-		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
-		if err != nil || len(diff.Unlinked) > 0 || checkNoRequiredChildMissing(image, diff) != nil {
-			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
-		}
+	}
+	if err := checkEach(ctx, images, a.checkStillComplete); err != nil {
+		return err
 	}
 	if err := a.checkPause(p.list, images...); err != nil && !g.isRecalled {
 		return err
@@ -319,16 +323,34 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
 }
 
-func (a *Applier) confirmImages(ctx context.Context, images []sitelist.Image) error {
-	if a.cfg.Confirm == nil {
+// checkEach calls check for several images at a time, because it may wait for other nodes. It returns the first error.
+func checkEach(ctx context.Context, images []sitelist.Image, check func(context.Context, sitelist.Image) error) error {
+	checks, ctx := errgroup.WithContext(ctx)
+	checks.SetLimit(maxConcurrentParts)
+	for _, image := range images {
+		checks.Go(func() error { return check(ctx, image) })
+	}
+	return checks.Wait()
+}
+
+func (p *pass) confirmImage(ctx context.Context, image sitelist.Image) error {
+	if p.applier.cfg.Confirm == nil {
 		return nil
 	}
-	for _, image := range images {
-		if err := a.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()}); err != nil {
-			return err
-		}
+	if p.confirming.Acquire(ctx, 1) != nil {
+		return context.Cause(ctx)
 	}
-	return nil
+	defer p.confirming.Release(1)
+	return p.applier.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()})
+}
+
+// checkStillComplete returns an error if the mesh lacks a part of an image that it has copied.
+func (a *Applier) checkStillComplete(ctx context.Context, image sitelist.Image) error {
+	diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
+	if err == nil && (len(diff.Unlinked) > 0 || checkNoRequiredChildMissing(image, diff) != nil) {
+		return oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())
+	}
+	return err
 }
 
 // listMoves returns a target for each of images whose tag does not yet point to it, in order and without
