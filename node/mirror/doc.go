@@ -48,6 +48,7 @@
 //	centre.go             how the upstream that is a site's centre differs from others
 //	attachments.go        how syncs and pins search an upstream for signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
+//	placements.go         how many blobs of pins and take-overs go to their owners at once
 //	pinned.go             manifests and blobs of pinned images
 //	links.go              making provisional and permanent links
 //	pinned_lookup.go      what pins ask an upstream in order to follow it

@@ -126,8 +126,8 @@ func (m *Mirror) KeepAtOwners(ctx context.Context, repo string, d digest.Digest)
 	return m.linkPinnedBlobs(ctx, repo, d, func(digest.Digest) bool { return true }, replicate)
 }
 
-// maxPinnedBlobsAtOnce limits the blobs of one pinned image that a node copies.
-const maxPinnedBlobsAtOnce = 16
+// maxPinnedBlobsAtOnce limits the blobs of one pinned image that wait for their placement or their link.
+const maxPinnedBlobsAtOnce = 32
 
 // linkPinnedBlobs replicates and provisionally links those blobs of the image d that isOwnShare accepts.
 func (m *Mirror) linkPinnedBlobs(
@@ -148,7 +148,8 @@ func (m *Mirror) linkPinnedBlobs(
 			return nil
 		}
 		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
-		if err := m.linkBlob(ctx, repo, b, false, func() error { return replicate(ctx, u, request) }); err != nil {
+		place := func() error { return m.placements.run(ctx, b, func() error { return replicate(ctx, u, request) }) }
+		if err := m.linkBlob(ctx, repo, b, false, place); err != nil {
 			return fmt.Errorf("%s: %w", b.Digest, err)
 		}
 		return nil

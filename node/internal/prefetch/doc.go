@@ -21,6 +21,7 @@
 //	upstream_manifests.go  fetches the manifests of a mirrored image and of its attachments
 //	queue.go               the work queue, with back-off
 //	worker.go              fetches pinned images, and releases unpinned ones
+//	costly.go              the tasks that run one at a time, because they need much memory
 //	fetch_zone.go          one-time requests to fetch an image into a zone
 //	locate.go              which members hold the parts of an image
 //	locate_upstream.go     whether the upstream has further parts

@@ -16,8 +16,18 @@ import (
 
 const (
 	maxTagsAhead     = 32
+	maxListsAhead    = 16
 	maxSubjectsAhead = 24 // of one image
 )
+
+// listTagsAhead requests the tag lists of repos at once. listTags then gets them, or their failures, as remembered answers.
+func (c *upstreamCheck) listTagsAhead(ctx context.Context, repos []string) {
+	var lookups sync.WaitGroup
+	for _, repo := range repos {
+		lookups.Go(func() { _, _ = c.cfg.Mirror.UpstreamTags(ctx, repo) })
+	}
+	lookups.Wait()
+}
 
 // lookUpAhead makes the lookups that fetchTagManifests will need for tags, except those that come out of the budget.
 // It ignores failures, which fetchTagManifests then gets as remembered answers.

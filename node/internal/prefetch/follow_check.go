@@ -75,12 +75,12 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	start, failures := c.cursor, 0
 	first := start % max(len(tags), 1)
 	tags = slices.Concat(tags[first:], tags[:first])
-	// The tags that are looked up at once double while the upstream answers, so that a failing one gets few requests.
+	// One tag goes alone at first and after each failure, so that a failing upstream gets few requests.
 	batchSize, batchEnd := 1, 0
 	for i := 0; i < len(tags) && failures < maxFailedLookups; i++ {
 		if i == batchEnd {
 			batchEnd = min(i+batchSize, len(tags))
-			batchSize = min(2*batchSize, maxTagsAhead)
+			batchSize = maxTagsAhead
 			remembered.forgetImages()
 			c.lookUpAhead(ctx, tags[i:batchEnd], listed)
 		}
@@ -154,9 +154,12 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 		return nil, errTooManyTags
 	}
 	listed = map[repoTag]bool{}
-	for _, repo := range repos {
+	for i, repo := range repos {
 		tags := []string{c.pin.Tag}
 		if !c.pin.isExact() {
+			if i%maxListsAhead == 1 { // the first list goes alone, as the first tag does
+				c.listTagsAhead(ctx, repos[i:min(i+maxListsAhead, len(repos))])
+			}
 			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !oci.IsManifestUnknown(err) {
 				return nil, prefixError(err, "cannot list the tags of %s at the upstream", repo)
 			}

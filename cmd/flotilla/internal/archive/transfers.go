@@ -13,10 +13,10 @@ const (
 	// command stays under 100 MiB.
 	transferMemory = 3 * minPartSize
 
-	bucketTransfers = 10 // at once, to hide the round trips
+	bucketTransfers = 32 // at once, to hide the round trips
 	diskTransfers   = 1  // more would make a hard disk seek
 
-	// bucketDeletions exceeds bucketTransfers, because a deletion needs neither memory nor bandwidth.
+	// bucketDeletions have a budget of their own, because a deletion needs neither memory nor bandwidth.
 	bucketDeletions = 32
 )
 
