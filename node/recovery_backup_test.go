@@ -151,12 +151,12 @@ func TestMetadataAlone(t *testing.T) {
 	})
 }
 
-// TestRestoreThatOpens: the backup of a mesh that had settings and no
-// accounts leaves a mesh without any, and says so.
-func TestRestoreThatOpens(t *testing.T) {
+// The backup of a mesh that had settings and no accounts leaves a mesh without any, says so, and opens nothing.
+func TestRestoreThatRemovesTheAccounts(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		from, to := newCluster(t, 1), newCluster(t, 1)
+		open := func(cfg *Config) { cfg.Open = true }
+		from, to := newCluster(t, 1), newCluster(t, 1, open)
 		from.push(0, "app", "v1", newImage(100))
 		from.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("settings: {keepDeleted: 7d}")...)
 		archive := from.backup(0, "?blobs")
@@ -168,8 +168,9 @@ func TestRestoreThatOpens(t *testing.T) {
 			t.Errorf("restored %+v (%v)", got, err)
 		}
 		to.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog", nil)
+		to.do(0, http.StatusUnauthorized, http.MethodGet, "/v2/_catalog", nil, "X-Forwarded-For", "192.0.2.1")
 
-		again := newCluster(t, 1) // which had none before
+		again := newCluster(t, 1, open) // which had none before
 		got = admin.Restored{}
 		if err := json.Unmarshal(again.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &got); err != nil {
 			t.Fatal(err)
@@ -177,6 +178,7 @@ func TestRestoreThatOpens(t *testing.T) {
 		if got.Opened {
 			t.Error("it says that a mesh was opened which was open")
 		}
+		again.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog", nil, "X-Forwarded-For", "192.0.2.1")
 	})
 }
 

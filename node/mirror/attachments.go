@@ -21,11 +21,11 @@ const maxAttachmentDepth = 3
 // WalkAttachments calls visit once for each of the subjects, and in turn for the attached manifests
 // that visit returns. It stops at the first error.
 func WalkAttachments(subjects []digest.Digest, visit func(subject digest.Digest) (attached []digest.Digest, err error)) error {
-	return walkAttachments(subjects, 1, visit)
+	return WalkAttachmentsAtOnce(subjects, 1, visit)
 }
 
-// walkAttachments is WalkAttachments with up to limit calls of visit at once.
-func walkAttachments(subjects []digest.Digest, limit int, visit func(digest.Digest) ([]digest.Digest, error)) (err error) {
+// WalkAttachmentsAtOnce is WalkAttachments with up to limit calls of visit at once.
+func WalkAttachmentsAtOnce(subjects []digest.Digest, limit int, visit func(digest.Digest) ([]digest.Digest, error)) (err error) {
 	seen := digestSet{}
 	for range maxAttachmentDepth {
 		var unseen []digest.Digest

@@ -25,7 +25,7 @@ var errBlockedAttachment = errors.New("an attachment is refused")
 // copyAttachments recursively copies the referrers and attachment tags of subjects. Subjects that the mesh
 // already had are checked too, because they may have been signed since they were copied.
 func (t *tagCopy) copyAttachments(ctx context.Context, subjects []digest.Digest) error {
-	err := walkAttachments(subjects, maxSubjectsAtOnce, func(subject digest.Digest) ([]digest.Digest, error) {
+	err := WalkAttachmentsAtOnce(subjects, maxSubjectsAtOnce, func(subject digest.Digest) ([]digest.Digest, error) {
 		referrers, err := t.copyReferrers(ctx, subject)
 		if err != nil {
 			return nil, err

@@ -44,7 +44,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 	c.ignoresLimits = p.isUnlimited(ctx, e)
 	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name(), e.Digest) {
-		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
+		err = mirror.WalkAttachmentsAtOnce(manifests, maxConcurrentParts, func(subject digest.Digest) ([]digest.Digest, error) {
 			return c.startAttachmentCopies(ctx, subject)
 		})
 	}
