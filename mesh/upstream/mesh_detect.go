@@ -89,6 +89,9 @@ func (r *Registry) IsMesh(ctx context.Context) bool {
 // MayBeMesh reports whether no response has shown that the registry is not another mesh. It sends no request.
 func (r *Registry) MayBeMesh() bool { return !r.detector.isKnown.Load() || r.detector.isMesh.Load() }
 
+// HasSeenMesh reports whether any response has come from another mesh.
+func (r *Registry) HasSeenMesh() bool { return r.detector.hasSeenMesh.Load() }
+
 // isDelta reports whether the response body is a delta (RFC 3229).
 func isDelta(resp *http.Response) bool {
 	return resp.StatusCode == http.StatusIMUsed && resp.Header.Get("IM") != ""

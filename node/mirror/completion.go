@@ -238,7 +238,7 @@ func (o *upstreamClient) completeBlob(ctx context.Context, repo, name string, b 
 	req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion, isAdmitted: true}
 	state := newProgress()
 	if isMissing {
-		release, err := o.limits.admitBackgroundBlob(ctx, b.Size)
+		release, err := o.limits.admitBackgroundBlob(ctx, b.Size, state.hasStarted.Load)
 		if err != nil {
 			return err
 		}

@@ -78,7 +78,8 @@ func (c *ListCopier) KeepOnly(needed map[digest.Digest]bool) {
 func (c *ListCopier) copyBlob(ctx context.Context, repo string, b oci.Descriptor, isRecall bool) error {
 	m, u := c.session.m, c.session.u
 	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c, isRecall: isRecall, isAdmitted: true}
-	release, err := c.admitDownload(ctx, req)
+	var download atomic.Pointer[fetchJob]
+	release, err := c.admitDownload(ctx, req, func() bool { return download.Load().hasReceivedBody() })
 	if err != nil {
 		return err
 	}
@@ -94,6 +95,7 @@ func (c *ListCopier) copyBlob(ctx context.Context, repo string, b oci.Descriptor
 			return err
 		}
 		j := m.startLocalFetch(ctx, req) // a list is copied at the poller, which rankFetchers puts first
+		download.Store(j)
 		defer j.listWaiters.add()()
 		if err := j.wait(ctx); err != nil {
 			return err

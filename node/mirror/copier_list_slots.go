@@ -13,7 +13,7 @@ const abandonPollInterval = 100 * time.Millisecond
 
 // admitDownload waits until the blob of req may be downloaded. A download that is running needs no further turn: in
 // the queue, the next list would lose it, together with a half-rebuilt layer.
-func (c *ListCopier) admitDownload(ctx context.Context, req fetchRequest) (release func(), err error) {
+func (c *ListCopier) admitDownload(ctx context.Context, req fetchRequest, hasUsedLink func() bool) (release func(), err error) {
 	if c.session.m.localFetches.findJob(req) != nil {
 		return func() {}, nil
 	}
@@ -24,6 +24,8 @@ func (c *ListCopier) admitDownload(ctx context.Context, req fetchRequest) (relea
 		Size:     req.Size,
 		Streams:  int(downloadConcurrencyFor(c.limits.Rate)),
 		MaxBytes: c.maxBytesUnderWay,
+
+		HasUsedLink: hasUsedLink,
 	}
 	if req.isRecall {
 		transfer.Priority = queue.Recall

@@ -34,9 +34,9 @@ func newCopyLimits() *copyLimits {
 	}
 }
 
-// admitBackgroundBlob waits until a blob that no client waits for may be downloaded.
-func (l *copyLimits) admitBackgroundBlob(ctx context.Context, size int64) (release func(), err error) {
-	return l.queue.Admit(ctx, queue.Request{Priority: queue.Background, Kind: queue.Blob, Size: size})
+// admitBackgroundBlob waits until a blob that no client waits for may be downloaded; see queue.Request.
+func (l *copyLimits) admitBackgroundBlob(ctx context.Context, size int64, hasUsedLink func() bool) (release func(), err error) {
+	return l.queue.Admit(ctx, queue.Request{Priority: queue.Background, Kind: queue.Blob, Size: size, HasUsedLink: hasUsedLink})
 }
 
 // limitsByUpstream holds the copyLimits of each upstream. The zero value is ready to use.

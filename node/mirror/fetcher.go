@@ -188,6 +188,9 @@ func (j *fetchJob) recordInterest(req fetchRequest) {
 	}
 }
 
+// hasReceivedBody reports whether the upstream has sent the blob for j, which may be nil.
+func (j *fetchJob) hasReceivedBody() bool { return j != nil && j.bodyStarted.Load() }
+
 // storedError boxes an error for atomic.Pointer.
 type storedError struct{ error }
 

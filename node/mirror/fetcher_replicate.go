@@ -34,7 +34,8 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 		ctx = oci.WithRoomWaiter(ctx, waiter)
 	}
 	if !m.Held(j.Digest) {
-		release, err := m.copyLimitsFor(j.Repo).admitBackgroundBlob(ctx, j.Size)
+		var download *fetchJob
+		release, err := m.copyLimitsFor(j.Repo).admitBackgroundBlob(ctx, j.Size, func() bool { return download.hasReceivedBody() })
 		if err != nil {
 			return err
 		}
@@ -42,7 +43,10 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 		req := j.fetchRequest
 		req.Hold = false
 		req.isAdmitted = true
-		fetch := func() error { return m.startLocalFetch(ctx, req).wait(ctx) }
+		fetch := func() error {
+			download = m.startLocalFetch(ctx, req)
+			return download.wait(ctx)
+		}
 		if err := oci.AwaitRoom(ctx, "", j.Size, fetch(), fetch); err != nil {
 			return err
 		}

@@ -38,12 +38,25 @@ func (m *Mirror) DescribeFetch(d digest.Digest) mesh.FetchState {
 	_, limitErr := m.checkSiteLimits(j)
 	return mesh.FetchState{
 		Size:               j.Size,
+		HasNoDeltas:        m.isFromPlainRegistry(j),
 		IsMetered:          m.isMetered(j),
 		IsFromRemoteCentre: m.isFromRemoteCentre(j),
 		IsInNewRepository:  j.list != nil && j.list.limits.NewRepositories[j.Repo],
 		IsBackgroundPaused: limitErr != nil,
 		IsLinkAlive:        limitErr == nil && j.isOnlyForList() && j.list.isReceiving(),
 	}
+}
+
+// isFromPlainRegistry reports whether j's upstream is known not to be a mesh. It sends no request.
+func (m *Mirror) isFromPlainRegistry(j *fetchJob) bool {
+	u := m.upstreams.Current().Lookup(j.Repo)
+	if u == nil || u.IsCentre() {
+		return false
+	}
+
+	// The client for downloads has the last word, because the address may have come to lead to a mesh.
+	o := m.clients.current(u)
+	return u.URL == "" || (o != nil && !o.storage.HasSeenMesh() && (!o.storage.MayBeMesh() || !o.registry.MayBeMesh()))
 }
 
 // AssumesSlowLink reports whether this node downloads d, and no client is in a hurry for it in any repository.

@@ -26,6 +26,7 @@ func (dl *download) refreshLinkAssumptions() {
 	fetch := dl.svc.upstreams.DescribeFetch(dl.digest)
 	dl.isMetered = fetch.IsMetered
 	dl.isFromRemoteCentre = fetch.IsFromRemoteCentre
+	dl.delta.upstreamHasNone = fetch.HasNoDeltas
 	dl.delta.isInNewRepository = fetch.IsInNewRepository
 	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, fetch.Size)
 }

@@ -26,6 +26,7 @@ type deltaState struct {
 	probedZone     string
 	takesNoSamples bool // the layer itself measures the link from the upstream, or a sample has failed
 
+	upstreamHasNone   bool // see FetchState.HasNoDeltas
 	isInNewRepository bool // see FetchState
 	skipsEmptyBase    bool // deltas of such layers have not paid lately
 }
@@ -37,6 +38,9 @@ type deltaState struct {
 func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int64) (bases []digest.Digest, minSize int64, reason string) {
 	svc, s := dl.svc, &dl.delta
 	if !dl.storesCopy() || (dl.isImport() && zone != peers.UpstreamID) {
+		return nil, 0, ""
+	}
+	if zone == peers.UpstreamID && s.upstreamHasNone {
 		return nil, 0, ""
 	}
 	if reason := s.DisabledReason(); reason != "" {

@@ -77,6 +77,8 @@ type Upstreams interface {
 // FetchState is what the upstreams know about this node's download of a blob. It is the zero value if they have none.
 type FetchState struct {
 	Size int64 // of the blob, perhaps before any manifest of the mesh names it; 0 if unknown
+	// HasNoDeltas is set once the upstream has shown that it is another kind of registry.
+	HasNoDeltas bool
 	// IsMetered makes the download behave as with Config.AlwaysDeltas, as at a site with a budget.
 	IsMetered bool
 	// IsFromRemoteCentre marks a site's download from a centre beyond its local network. While nobody waits for it, it takes

@@ -158,8 +158,8 @@ func (l *lane) start(t *transfer, now time.Time) {
 	close(t.admitted)
 }
 
-// remove takes a waiting or running transfer out of the lane. One that was cancelled says nothing about the link.
-func (l *lane) remove(t *transfer, isFinished bool, now time.Time) {
+// remove takes a waiting or running transfer out of the lane. isSample says that its duration tells the speed of the link.
+func (l *lane) remove(t *transfer, isSample bool, now time.Time) {
 	if t.startedAt.IsZero() {
 		l.waiting[t.class] = slices.DeleteFunc(l.waiting[t.class], func(other *transfer) bool { return other == t })
 		return
@@ -168,7 +168,7 @@ func (l *lane) remove(t *transfer, isFinished bool, now time.Time) {
 	l.running--
 	l.runningByClass[t.class]--
 	l.underWay -= t.cost
-	if isFinished {
+	if isSample {
 		l.measure(t, now)
 	}
 }
@@ -180,9 +180,13 @@ func (l *lane) measure(t *transfer, now time.Time) {
 
 	took := max(now.Sub(t.startedAt), time.Millisecond)
 	l.quickest = min(cmp.Or(l.quickest, took), took, maxRoundTrip)
-	rate := float64(l.finished-t.finishedAtStart) / took.Seconds()
-	room := int64(rate * (2*l.quickest + queueDelay).Seconds())
+
+	// Without the latency, the first round trip already shows a fast link. The floor limits the error if all took as long.
+	busy := max(took-l.quickest, took/4)
+	rate := float64(l.finished-t.finishedAtStart) / busy.Seconds()
+	room := int64(rate * (l.quickest + queueDelay).Seconds())
 
 	// The first of a batch to end has seen little of its rate. So the window shrinks only by not replacing t.
-	l.measured = min(max(room, l.measured-t.cost), windows[t.laneKind].maxBackground)
+	kept := min(l.measured-t.cost, l.underWay)
+	l.measured = min(max(room, kept), windows[t.laneKind].maxBackground)
 }

@@ -40,6 +40,9 @@ type Request struct {
 	// MaxBytes is optional, and limits the window of the request's lane, for a rate or a budget: bytes under way cross
 	// the link even if nobody reads them. It is called under the queue's lock.
 	MaxBytes func() int64
+	// HasUsedLink is optional, and is asked at the end. A blob that had arrived during the wait would make a thin link
+	// look fast.
+	HasUsedLink func() bool
 }
 
 const (
@@ -74,10 +77,12 @@ func (q *Queue) Admit(ctx context.Context, r Request) (release func(), err error
 	q.mu.Unlock()
 
 	release = sync.OnceFunc(func() {
+		isSample := ctx.Err() == nil && (r.HasUsedLink == nil || r.HasUsedLink())
+
 		q.mu.Lock()
 		defer q.mu.Unlock()
 
-		l.remove(t, ctx.Err() == nil, time.Now())
+		l.remove(t, isSample, time.Now())
 		l.admitWaiting(q.maxTransfers(r.Priority), time.Now())
 	})
 

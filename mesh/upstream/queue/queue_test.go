@@ -148,14 +148,30 @@ func TestTheBackgroundWindowFollowsTheLink(t *testing.T) {
 	})
 }
 
+func TestBlobsThatNeedNoDownloadDoNotWidenTheWindow(t *testing.T) {
+	for _, hasUsedLink := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			request := blob(Background, 15<<10)
+			request.HasUsedLink = func() bool { return hasUsedLink }
+			c := startCrowd(t, new(Queue), 200, request)
+			before := c.running()
+
+			c.finishAllAfter(time.Millisecond)
+			if after := c.running(); (after > before) != hasUsedLink {
+				t.Errorf("with HasUsedLink %v, %d ran before and %d afterwards", hasUsedLink, before, after)
+			}
+		})
+	}
+}
+
 func TestAnIdleLaneForgetsItsWindow(t *testing.T) {
-	for idle, want := range map[time.Duration]int{measurementTTL: 56, measurementTTL + time.Second: 8} {
+	for idle, want := range map[time.Duration]int{measurementTTL: MaxTransfers, measurementTTL + time.Second: 8} {
 		synctest.Test(t, func(t *testing.T) {
 			q := new(Queue)
 			startCrowd(t, q, 8, Request{Priority: Background}).finishAllAfter(100 * time.Millisecond)
 			time.Sleep(idle)
-			if got := startCrowd(t, q, 200, Request{Priority: Background}).running(); got < want-1 || got > want {
-				t.Errorf("after %v, %d lookups run, want about %d", idle, got, want)
+			if got := startCrowd(t, q, 200, Request{Priority: Background}).running(); got != want {
+				t.Errorf("after %v, %d lookups run, want %d", idle, got, want)
 			}
 		})
 	}

@@ -106,7 +106,7 @@ func (l *lane) startAdmitted() {
 	}
 }
 
-// runCopy runs c, and starts the copies that follow it. The window doubles with each round trip until downloads take
+// runCopy runs c, and starts the copies that follow it. The window grows fourfold with each round trip until downloads take
 // laneTargetTime.
 func (l *lane) runCopy(c *blobCopy, isDownload bool) {
 	defer c.done()
@@ -121,7 +121,7 @@ func (l *lane) runCopy(c *blobCopy, isDownload bool) {
 	case time.Since(began) > laneTargetTime:
 		l.window = max(l.window-c.size/2, minLaneWindow)
 	case l.bytes >= l.window/2: // a window that is not used has proved nothing
-		l.window = min(l.window+c.size, maxLaneWindow)
+		l.window = min(l.window+3*c.size, maxLaneWindow)
 	}
 	if isDownload {
 		l.downloads--
