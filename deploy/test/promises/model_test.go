@@ -186,7 +186,7 @@ func (w *world) readInventory(ctx context.Context) (inventory, error) {
 	v := newInventory()
 	v.blocked = w.blocked
 	for repo, manifests := range w.sent {
-		list, err := w.operator().Tags(ctx, repo)
+		list, err := w.operator().NewestTags(ctx, client.NewestTagsQuery{Repo: repo, Limit: 10_000, WithAttachments: true})
 		if err != nil && statusOf(err) != http.StatusNotFound {
 			return v, err
 		}
