@@ -111,6 +111,9 @@ func (b blobImport) rebuild(ctx context.Context, delta format.Delta, content io.
 		if err := b.storing.Flush(); err != nil {
 			return err
 		}
+		if err := b.linking.Wait(); err != nil {
+			return err
+		}
 	}
 
 	beginDeltaStep(ctx, "rebuilding blobs from deltas", delta.Target)

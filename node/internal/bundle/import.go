@@ -63,6 +63,7 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 		return result, err
 	}
 	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder, Scope: listScopeKey(b.Scope)}}
+	run.opts.IsCaughtUp = true // each call of Apply follows findAllowedPatterns or storeContent
 	preview, err := run.prepare(ctx)
 	if err != nil {
 		return result, err
@@ -70,10 +71,10 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	if opts.DryRun {
 		return run.describePreview(ctx, preview)
 	}
-	if err := run.storeContent(ctx, archive, preview.IsOlder); err != nil {
+	if err := run.storeContent(ctx, archive, preview); err != nil {
 		return result, err
 	}
-	if b.Scope.Site != "" && !preview.IsOlder {
+	if b.Scope.Site != "" && !preview.IsOlder && b.Scope.Site != s.ReadSiteName() {
 		if err := s.recordSiteName(ctx, actor, b.Scope.Site); err != nil {
 			return result, err
 		}
@@ -115,27 +116,52 @@ func (r *importRun) previewAndCheck(ctx context.Context) (edge.ApplyResult, erro
 	if err != nil {
 		return preview, err
 	}
-	return preview, cmp.Or(r.checkKeyTrustedForRepos(preview), r.checkSiteName())
+	return preview, r.checkRights(preview)
+}
+
+// checkRights returns an error if, by this node's replica, the bundle may not make the previewed changes.
+func (r *importRun) checkRights(preview edge.ApplyResult) error {
+	return cmp.Or(r.checkKeyTrustedForRepos(preview), r.checkSiteName())
 }
 
 // storeContent stores the bundle's blobs, and then its manifests. If the bundle is older than the stored
-// list, it skips the manifests, because no list would ever delete them.
-func (r *importRun) storeContent(ctx context.Context, archive format.Archive, isOlder bool) error {
-	if err := r.makeRoom(ctx, isOlder); err != nil {
+// list, it skips the manifests, because no list would ever delete them. It ends with a Sync or a commit, so the
+// node has caught up with the leader.
+func (r *importRun) storeContent(ctx context.Context, archive format.Archive, preview edge.ApplyResult) error {
+	if err := r.makeRoom(ctx, preview.IsOlder); err != nil {
 		return err
 	}
-	if err := r.storeBlobs(ctx, archive); err != nil {
-		return err
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	blobs := r.newBlobImport(ctx, cancel)
+	err := blobs.read(ctx, archive)
+	if err == nil { // the last blobs are copied meanwhile
+		err = r.checkAndRecordImages(ctx, preview)
 	}
-	if _, err := r.previewAndCheck(ctx); err != nil { // the key's trust or the site's list may have changed meanwhile
-		return err
-	}
-	if !isOlder {
-		if err := r.storeManifests(ctx); err != nil {
-			return err
+	err = cmp.Or(blobs.storing.Wait(), err)
+	if err == nil && !preview.IsOlder { // the last links are committed meanwhile
+		if err = r.checkRights(preview); err == nil {
+			err = r.storeManifests(ctx)
 		}
 	}
-	return r.cfg.Catalog.Sync(ctx) // the applier reads this node's replica
+	if err := cmp.Or(blobs.linking.Wait(), err); err != nil {
+		return err
+	}
+
+	_, err = r.previewAndCheck(ctx) // the key's trust or the site's list may have changed meanwhile
+	return err
+}
+
+// checkAndRecordImages enters r.images into the ledger, unless the key has lost its rights while the archive was read.
+func (r *importRun) checkAndRecordImages(ctx context.Context, preview edge.ApplyResult) error {
+	if err := r.cfg.Catalog.Sync(ctx); err != nil {
+		return err
+	}
+	if err := r.checkRights(preview); err != nil || preview.IsOlder {
+		return err
+	}
+	return r.cfg.Applier.RecordImport(ctx, r.images)
 }
 
 // listScopeKey returns the key of the series of image lists that a bundle belongs to. A bundle for a site
@@ -158,7 +184,7 @@ func listScopeKey(scope format.Scope) string {
 // It checks the bundle's own images, the images of the list that it replaces, and the tags of earlier lists
 // that are still to be removed.
 func (r *importRun) checkKeyTrustedForRepos(preview edge.ApplyResult) error {
-	patterns, err := r.readAllowedPatterns(r.bundle.Key) // the preview has caught up with the leader
+	patterns, err := r.readAllowedPatterns(r.bundle.Key)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -147,6 +148,9 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	}
 	_, hasCache := r.cfg.Storage()
 	if _, hasOldImages := r.cfg.Applier.Listed(r.opts.Scope); hasOldImages && !isOlder {
+		if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
+			return err
+		}
 		if err := cmp.Or(r.storeManifests(ctx), r.cfg.Catalog.Sync(ctx)); err != nil {
 			return err
 		}
@@ -165,46 +169,78 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	return nil
 }
 
-// blobImport stores the blobs of one import, many at once.
+// blobImport stores the blobs of one import, many at once. Its creator must wait for storing, and then for linking.
 type blobImport struct {
 	*importRun
 	storing *bulk.Group
-	links   bulk.Budget // a blob that many repositories use has as many links
+	// linking is apart from storing, so that the next blobs need not wait for a commit.
+	linking   *errgroup.Group
+	startLink func(blob format.File, placed time.Time)
 }
 
-// storeBlobs returns once the needed blobs are durable and linked. Those that precede a damaged one are stored all the
+// newBlobImport returns a blobImport that calls abort if a link fails.
+func (r *importRun) newBlobImport(ctx context.Context, abort context.CancelCauseFunc) blobImport {
+	b := blobImport{importRun: r, storing: bulk.NewJobBudget().NewGroup(ctx), linking: &errgroup.Group{}}
+	b.linking.SetLimit(bulk.MaxTransfers)
+
+	links := bulk.NewJobBudget() // a blob that many repositories use has as many links
+	b.startLink = func(blob format.File, placed time.Time) {
+		b.linking.Go(func() error {
+			err := annotateBlobError(blob, r.linkBlob(ctx, links, blob, placed))
+			if err != nil {
+				abort(err)
+			}
+			return err
+		})
+	}
+	return b
+}
+
+// read starts to store and link the needed blobs. Those that precede a damaged one are stored all the
 // same, so that the next import need not repeat them.
-func (r *importRun) storeBlobs(ctx context.Context, archive format.Archive) error {
-	blobs := blobImport{importRun: r, storing: bulk.NewJobBudget().NewGroup(ctx), links: bulk.NewJobBudget()}
-	err := r.bundle.ReadBlobs(archive, format.BlobHandler{
+func (b blobImport) read(ctx context.Context, archive format.Archive) error {
+	return b.bundle.ReadBlobs(archive, format.BlobHandler{
 		Skips: func(d digest.Digest) bool {
-			_, isNeededDelta := r.plan.deltas[d]
-			return !isNeededDelta && r.plan.reposOf[d] == nil
+			_, isNeededDelta := b.plan.deltas[d]
+			return !isNeededDelta && b.plan.reposOf[d] == nil
 		},
 		Use: func(file format.File, content io.Reader) error {
-			if delta, ok := r.plan.deltas[file.Digest]; ok {
-				return blobs.rebuild(ctx, delta, content)
+			if delta, ok := b.plan.deltas[file.Digest]; ok {
+				return b.rebuild(ctx, delta, content)
 			}
-			return blobs.start(file, content)
+			return b.start(file, content)
 		},
 	})
-	return cmp.Or(blobs.storing.Wait(), err)
 }
 
 // start reads a needed blob from content. In the background, it stores the blob, and links it into the repositories that
 // use it.
 func (b blobImport) start(blob format.File, content io.Reader) error {
 	err := b.storing.Store(content, blob.Size, func(ctx context.Context, content io.Reader) error {
-		err := b.storeAndCommit(ctx, blob, content, func(placed time.Time) error { return b.link(ctx, blob, placed) })
-		return annotateBlobError(blob, err)
+		placed := b.cfg.Catalog.LogTime()
+		if err := b.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content); err != nil {
+			return annotateBlobError(blob, err)
+		}
+
+		b.startLink(blob, placed)
+		return nil
 	})
 	return annotateBlobError(blob, err)
 }
 
-func (b blobImport) link(ctx context.Context, blob format.File, placed time.Time) error {
-	return bulk.Each(ctx, b.links, b.plan.reposOf[blob.Digest], nil, func(ctx context.Context, repo string) error {
-		return b.cfg.Catalog.LinkBlob(ctx, repo, blob.Digest, blob.Size, placed)
-	})
+// linkBlob links a blob that was stored after the log time placed into the repositories that use it.
+func (r *importRun) linkBlob(ctx context.Context, budget bulk.Budget, blob format.File, placed time.Time) error {
+	link := func(placed time.Time) error {
+		return bulk.Each(ctx, budget, r.plan.reposOf[blob.Digest], nil, func(ctx context.Context, repo string) error {
+			return r.cfg.Catalog.LinkBlob(ctx, repo, blob.Digest, blob.Size, placed)
+		})
+	}
+	if err := link(placed); !errors.Is(err, oci.ErrOverdue) {
+		return err
+	}
+
+	renew := func() error { return r.cfg.Blobs.Renew(ctx, blob.Digest) }
+	return metadata.StoreAndCommit(r.cfg.Catalog.LogTime, renew, renew, link)
 }
 
 func annotateBlobError(blob format.File, err error) error {
@@ -222,13 +258,10 @@ func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, conten
 }
 
 // storeManifests stores the manifests of r.images, without tags. The manifests of an incomplete image protect
-// its blobs from garbage collection, and tell a later import which blobs are still missing.
+// its blobs from garbage collection, and tell a later import which blobs are still missing. The caller has
+// called RecordImport.
 func (r *importRun) storeManifests(ctx context.Context) error {
 	progress.Begin(ctx, "storing the manifests")
-	if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
-		return err
-	}
-
 	waves, total, err := r.planManifests(ctx)
 	if err != nil {
 		return err

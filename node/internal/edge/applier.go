@@ -19,6 +19,7 @@ import (
 )
 
 // Catalog is the metadata that an Applier reads and writes. metadata.Catalog implements it.
+// A write returns once this node has applied it.
 type Catalog interface {
 	Sync(ctx context.Context) error
 	TagHere(repo, tag string) (metadata.TagDetails, error)
@@ -105,6 +106,9 @@ type ApplyOptions struct {
 	// IsBase keeps the list's images beyond droppedTTL, until the next such list of the scope. Behind a
 	// one-way link, all later bundles assume the blobs of the last full one.
 	IsBase bool
+	// IsCaughtUp says that this node has just caught up with the leader, by a Sync or by a commit of its own.
+	// It spares Apply a round trip.
+	IsCaughtUp bool
 	// Authorize, if set, is asked just before a tag of repo switches, which can be long after Apply began.
 	// The node has then just caught up with the leader.
 	Authorize func(ctx context.Context, repo string) error
@@ -151,7 +155,10 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	if opts.DryRun {
 		return a.preview(ctx, list, opts)
 	}
+
+	finishConfirming := a.startConfirming(ctx, list.Images)
 	isOlder, err := a.acceptList(ctx, list, opts, a.cfg.Now())
+	confirmed := finishConfirming()
 	if err != nil {
 		return ApplyResult{}, err
 	}
@@ -166,6 +173,7 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	if err != nil {
 		return ApplyResult{}, err
 	}
+	p.confirmed = confirmed
 	err = p.run(ctx)
 	result := p.snapshot()
 	result.IsOlder = isOlder
@@ -174,7 +182,12 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 
 // acceptList stores list as the newest of its scope, unless it is older.
 func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
-	err = a.cfg.Ledger.update(ctx, func(l *ledger) (err error) {
+	update := a.cfg.Ledger.update
+	if opts.IsCaughtUp {
+		update = a.cfg.Ledger.updateCaughtUp
+	}
+
+	err = update(ctx, func(l *ledger) (err error) {
 		isOlder, err = a.acceptWithRecalls(ctx, l, list, opts, now)
 		return err
 	})
@@ -186,7 +199,13 @@ func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts Apply
 
 // preview returns what Apply would do with list, without changing anything.
 func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOptions) (result ApplyResult, err error) {
-	l, err := a.cfg.Ledger.loadCopy(ctx)
+	if !opts.IsCaughtUp {
+		if err := a.cfg.Catalog.Sync(ctx); err != nil {
+			return result, err
+		}
+	}
+
+	l, err := a.cfg.Ledger.loadLocalCopy()
 	if err != nil {
 		return result, err
 	}

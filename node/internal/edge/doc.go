@@ -14,6 +14,7 @@
 //	pass_queue.go    lets recalls and small images pass those that wait for large blobs
 //	pass_lane.go     the order of the blobs, and how many are under way
 //	pass_copy.go     copies one entry with its attachments
+//	pass_confirm.go  waits until images are as durable as pushed ones
 //	pass_rollback.go switches to stored images outside the window and the budget
 //	pass_pause.go    what a paused site keeps as it is, and when it is staged
 //	pass_block.go    the blocks that lists bring, and tags of blocked images

@@ -7,9 +7,10 @@ import (
 )
 
 // RecordImport enters images as dropped, unless a tag has or awaits them. An import calls it before it
-// stores their manifests, so that pruning finds them if their list is never applied.
+// stores their manifests, so that pruning finds them if their list is never applied. The node must just have
+// caught up with the leader.
 func (a *Applier) RecordImport(ctx context.Context, images []sitelist.Image) error {
-	return a.cfg.Ledger.update(ctx, func(l *ledger) error {
+	return a.cfg.Ledger.updateCaughtUp(ctx, func(l *ledger) error {
 		for _, image := range images {
 			if t := l.Tags[image.Name().String()]; t == nil || t.Current.Digest != image.Digest {
 				l.dropImage(image.Repo, image.Digest, a.cfg.Now())

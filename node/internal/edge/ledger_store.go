@@ -117,6 +117,11 @@ func (s *LedgerStore) loadCopy(ctx context.Context) (*ledger, error) {
 	if err := s.store.Sync(ctx); err != nil {
 		return nil, err
 	}
+	return s.loadLocalCopy()
+}
+
+// loadLocalCopy is loadCopy for the ledger in this node's replica.
+func (s *LedgerStore) loadLocalCopy() (*ledger, error) {
 	rows, err := ledgerTable().Rows(s.store)
 	if err != nil {
 		return nil, err
@@ -128,7 +133,32 @@ func (s *LedgerStore) loadCopy(ctx context.Context) (*ledger, error) {
 // update applies change to the current ledger, and stores the result if it differs. change may be
 // called repeatedly.
 func (s *LedgerStore) update(ctx context.Context, change func(*ledger) error) error {
-	_, err := settings.Update(ctx, s.store, "", func(p *settings.Plan) error {
+	return updateLedger(ctx, s.store, change)
+}
+
+// updateCaughtUp is update for a caller whose own Sync or commit has brought this replica far enough for what change reads.
+// If the ledger itself has changed since, the write conflicts and is repeated.
+func (s *LedgerStore) updateCaughtUp(ctx context.Context, change func(*ledger) error) error {
+	return updateLedger(ctx, &caughtUpStore{Store: s.store}, change)
+}
+
+// caughtUpStore omits the first Sync. It serves one call of settings.Update.
+type caughtUpStore struct {
+	settings.Store
+	isRetry bool
+}
+
+// Sync implements settings.Store.
+func (s *caughtUpStore) Sync(ctx context.Context) error {
+	if s.isRetry {
+		return s.Store.Sync(ctx)
+	}
+	s.isRetry = true
+	return nil
+}
+
+func updateLedger(ctx context.Context, store settings.Store, change func(*ledger) error) error {
+	_, err := settings.Update(ctx, store, "", func(p *settings.Plan) error {
 		rows, err := ledgerTable().Rows(p)
 		if err != nil {
 			return err

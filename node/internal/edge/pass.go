@@ -55,8 +55,8 @@ type pass struct {
 	copied          map[copyKey]copyCounts // see ledger.listCopied
 	recalls         []recall               // those that were open at the start
 	hasFailedToMend bool                   // a lost blob of an earlier image could not be fetched; valid once the pass has ended
-	// confirming limits the calls of ApplierConfig.Confirm, each of which may hold a large manifest in memory.
-	confirming *semaphore.Weighted
+	confirming      *semaphore.Weighted    // see Applier.confirmImage
+	confirmed       map[copyKey]bool       // the images that were confirmed while the list was stored; read-only
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -108,7 +108,7 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 	p := &pass{
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
 		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{}, copied: view.listCopied(),
-		confirming: semaphore.NewWeighted(maxConcurrentParts),
+		confirming: semaphore.NewWeighted(maxConcurrentImages),
 	}
 	allowed, held := view.splitAllowedAndHeld(opts)
 	p.hasAllEntries = len(allowed)+len(held) == len(p.list.Images)
@@ -274,7 +274,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return p.blockedBy
 	}
 	a := p.applier
-	if err := checkEach(ctx, images, p.confirmImage); err != nil {
+	if err := checkEach(ctx, images, p.confirmOnce); err != nil {
 		return err
 	}
 	a.deleting.RLock()
@@ -317,10 +317,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		}
 		p.mu.Unlock()
 	}
-	if err := p.backdateFallbacks(ctx, g); err != nil {
-		return err
-	}
-	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
+	return p.backdateFallbacks(ctx, g)
 }
 
 // checkEach calls check for several images at a time, because it may wait for other nodes. It returns the first error.
@@ -331,17 +328,6 @@ func checkEach(ctx context.Context, images []sitelist.Image, check func(context.
 		checks.Go(func() error { return check(ctx, image) })
 	}
 	return checks.Wait()
-}
-
-func (p *pass) confirmImage(ctx context.Context, image sitelist.Image) error {
-	if p.applier.cfg.Confirm == nil {
-		return nil
-	}
-	if p.confirming.Acquire(ctx, 1) != nil {
-		return context.Cause(ctx)
-	}
-	defer p.confirming.Release(1)
-	return p.applier.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()})
 }
 
 // checkStillComplete returns an error if the mesh lacks a part of an image that it has copied.
@@ -395,7 +381,13 @@ func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
 // run to its end.
 func (p *pass) recordInLedger(ctx context.Context, unlisted removal, isFinished bool) error {
 	isComplete := isFinished && p.hasAllEntries && !p.isStaged && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
-	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
+
+	update := p.applier.cfg.Ledger.update
+	if len(p.switched) > 0 { // these commits have brought the replica as far as the tags that are recorded
+		update = p.applier.cfg.Ledger.updateCaughtUp
+	}
+
+	return update(ctx, func(l *ledger) error {
 		for _, e := range p.entries {
 			if !e.isCopied {
 				continue
@@ -430,7 +422,7 @@ func (p *pass) snapshot() ApplyResult {
 	defer p.mu.Unlock()
 	result := ApplyResult{
 		Switched: slices.Compact(slices.SortedFunc(slices.Values(p.switched), sitelist.Name.Compare)),
-		Removed:  slices.Clone(p.removed), Held: p.ledger.Scopes[p.opts.Scope].Hold.describe(), IsStaged: p.isStaged,
+		Removed:  slices.SortedFunc(slices.Values(p.removed), sitelist.Name.Compare), Held: p.ledger.Scopes[p.opts.Scope].Hold.describe(), IsStaged: p.isStaged,
 	}
 	missing := map[digest.Digest]oci.Descriptor{}
 	for _, e := range p.entries {

@@ -65,7 +65,10 @@ func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 	case e.Referrers == "":
 		e.counts.Manifests = len(manifests)
 	default:
-		if err = p.applier.cfg.Catalog.Sync(ctx); err == nil { // the count reads this node's replica
+		if !p.opts.Offline { // the count reads this node's replica, and another node may have stored a download
+			err = p.applier.cfg.Catalog.Sync(ctx)
+		}
+		if err == nil {
 			e.counts.Manifests, err = p.countCompleteManifests(ctx, e.Image)
 		}
 	}
@@ -104,7 +107,7 @@ func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image)
 	if err != nil || image.Referrers == "" {
 		return int(count.Load()), err
 	}
-	err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
+	err = mirror.WalkAttachmentsAtOnce(manifests, maxConcurrentParts, func(subject digest.Digest) ([]digest.Digest, error) {
 		referrers, err := mesh.Referrers(ctx, image.Repo, subject)
 		if err != nil {
 			return nil, err

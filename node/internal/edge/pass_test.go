@@ -57,17 +57,22 @@ func (c laggingCatalog) Sync(ctx context.Context) error {
 	return c.Catalog.Sync(ctx)
 }
 
-func TestALaggingReplicaSwitchesNoTagAndConfirmsNone(t *testing.T) {
-	runRows(t, map[string]string{"before the switch": "1", "after it": "2"}, func(m *testMesh, served string) {
+// A switch returns once this replica has it, so no Sync follows it.
+func TestALaggingReplicaSwitchesNoTag(t *testing.T) {
+	type row struct {
+		served     string
+		incomplete int
+	}
+	runRows(t, map[string]row{"before the switch": {"1", 1}, "after it": {"2", 0}}, func(m *testMesh, r row) {
 		m.applyInTurn("a:v=1")
 		p := m.preparePass("a:v=2")
-		m.cfg.Catalog = laggingCatalog{Catalog: m.catalog, while: digestOf(served)}
+		m.cfg.Catalog = laggingCatalog{Catalog: m.catalog, while: digestOf(r.served)}
 
 		m.must(p.run(m.t.Context()))
 
-		m.expectTags("a:v=" + served)
-		if result := p.snapshot(); len(result.Incomplete) != 1 {
-			m.t.Errorf("the result is %+v, want the tag incomplete", result)
+		m.expectTags("a:v=" + r.served)
+		if result := p.snapshot(); len(result.Incomplete) != r.incomplete {
+			m.t.Errorf("the result is %+v, want %d incomplete tags", result, r.incomplete)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -134,33 +135,49 @@ func (p *pass) removeAndRecord(ctx context.Context, names []sitelist.Name) error
 }
 
 // removeOrKeep deletes those of the unlisted tags that no pause, recall, grace period or protection keeps.
-func (p *pass) removeOrKeep(ctx context.Context, names []sitelist.Name) (done removal, _ error) {
+func (p *pass) removeOrKeep(ctx context.Context, names []sitelist.Name) (removal, error) {
+	outcomes := make(map[sitelist.Name]*removal, len(names))
 	for _, name := range names {
-		if p.ledger.isKeptByPause(p.opts.Scope, name) || p.awaitsReplacement(ctx, name) {
-			continue
-		}
-		if p.isClockUnknown && p.ledger.isKeptByGrace(name, time.Time{}) { // the period neither begins nor ends
-			continue
-		}
-		if p.ledger.isKeptByGrace(name, p.now()) {
-			done.kept = append(done.kept, keptTag{Name: name})
-			continue
-		}
-		keptFor, err := p.applier.findTagReason(p.ledger, name)
-		if err != nil {
-			return done, err
-		}
-		// An immutable tag never goes, so the ledger need not remember it. removeTag leaves it in place.
-		if keptFor != "" && keptFor != deletion.Immutable {
-			done.kept = append(done.kept, keptTag{name, keptFor})
-			continue
-		}
-		if err := p.removeTag(ctx, name); err != nil {
-			return done, err
-		}
-		done.forgotten = append(done.forgotten, name)
+		outcomes[name] = &removal{}
 	}
-	return done, nil
+	err := bulk.Each(ctx, bulk.NewJobBudget(), names, nil, func(ctx context.Context, name sitelist.Name) (err error) {
+		*outcomes[name], err = p.removeOrKeepTag(ctx, name)
+		return err
+	})
+
+	var done removal
+	for _, name := range names {
+		done.kept = append(done.kept, outcomes[name].kept...)
+		done.forgotten = append(done.forgotten, outcomes[name].forgotten...)
+	}
+	return done, err
+}
+
+// removeOrKeepTag is removeOrKeep for one tag.
+func (p *pass) removeOrKeepTag(ctx context.Context, name sitelist.Name) (removal, error) {
+	if p.ledger.isKeptByPause(p.opts.Scope, name) || p.awaitsReplacement(ctx, name) {
+		return removal{}, nil
+	}
+	if p.isClockUnknown && p.ledger.isKeptByGrace(name, time.Time{}) { // the period neither begins nor ends
+		return removal{}, nil
+	}
+	if p.ledger.isKeptByGrace(name, p.now()) {
+		return removal{kept: []keptTag{{Name: name}}}, nil
+	}
+
+	keptFor, err := p.applier.findTagReason(p.ledger, name)
+	if err != nil {
+		return removal{}, err
+	}
+	// An immutable tag never goes, so the ledger need not remember it. removeTag leaves it in place.
+	if keptFor != "" && keptFor != deletion.Immutable {
+		return removal{kept: []keptTag{{name, keptFor}}}, nil
+	}
+
+	if err := p.removeTag(ctx, name); err != nil {
+		return removal{}, err
+	}
+	return removal{forgotten: []sitelist.Name{name}}, nil
 }
 
 // isAttachedToKeptImage reports whether a tag such as sha256-HEX.sig belongs to an image that the mesh

@@ -1,0 +1,86 @@
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
+)
+
+// TestAnImportPaysFewRoundTrips imports 40 images into three zones, and then a bundle that drops half of their tags.
+// A commit takes one round trip at the leader, and two at a follower.
+func TestAnImportPaysFewRoundTrips(t *testing.T) {
+	t.Parallel()
+	for role, row := range map[string]struct {
+		afterLeader         int
+		maxImport, maxPrune float64 // in round trips
+	}{
+		"leader":   {0, 18, 16},
+		"follower": {1, 23, 19},
+	} {
+		t.Run(role, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				const roundTrip = 200 * time.Millisecond
+				ctx := t.Context()
+				must := func(err error) {
+					t.Helper()
+					if err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				source := newCluster(t, 1)
+				images := make([]image, 40)
+				for i := range images {
+					images[i] = newImage(10_000)
+					source.push(0, fmt.Sprint("app", i), "v1", images[i])
+				}
+				from := source.nodes[0]
+				export := func() *bytes.Buffer {
+					var bundle bytes.Buffer
+					must(from.bundles.Export(ctx, &bundle, "", "centre.example", admin.BundleRequest{Repos: []string{"**"}}))
+					return &bundle
+				}
+				whole := export()
+				kept := len(images) / 2
+				for i := kept; i < len(images); i++ {
+					_, err := from.catalog.DeleteTag(ctx, fmt.Sprint("app", i), "v1")
+					must(err)
+				}
+				half := export()
+				keys, err := from.bundles.PublicKeys(ctx)
+				must(err)
+				from.Stop()
+
+				m := newZonedMesh(t, "abc")
+				importer := (m.leader(0, 1, 2) + row.afterLeader) % len(m.nodes)
+				to := m.nodes[importer]
+				must(to.bundles.Trust(ctx, "", keys[0], []string{"**"}))
+				for i := range m.nodes {
+					m.changeLinksOf(i, func(a, b string) { simnet.Of(t).Delay(a, b, roundTrip/2) })
+				}
+				importWithin := func(bundle *bytes.Buffer, limit float64) admin.BundleImport {
+					t.Helper()
+					began := time.Now()
+					result, err := to.bundles.Import(ctx, bundle, "", admin.ImportOptions{})
+					must(err)
+					if took := float64(time.Since(began)) / float64(roundTrip); took > limit {
+						t.Errorf("the import has taken %.1f round trips, want at most %.0f", took, limit)
+					}
+					return result
+				}
+
+				if result := importWithin(whole, row.maxImport); len(result.Switched) != len(images) {
+					t.Errorf("the import has switched %v, want %d tags", result.Switched, len(images))
+				}
+				if result := importWithin(half, row.maxPrune); len(result.Removed) != len(images)-kept {
+					t.Errorf("the second import has removed %v, want %d tags", result.Removed, len(images)-kept)
+				}
+				m.pull(importer, "app0", "v1", images[0])
+			})
+		})
+	}
+}
