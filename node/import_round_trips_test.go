@@ -67,7 +67,10 @@ func TestAnImportPaysFewRoundTrips(t *testing.T) {
 					began := time.Now()
 					result, err := to.bundles.Import(ctx, bundle, "", admin.ImportOptions{})
 					must(err)
-					if took := float64(time.Since(began)) / float64(roundTrip); took > limit {
+
+					took := float64(time.Since(began)) / float64(roundTrip)
+					t.Logf("%.1f round trips", took)
+					if took > limit {
 						t.Errorf("the import has taken %.1f round trips, want at most %.0f", took, limit)
 					}
 					return result

@@ -14,7 +14,7 @@ import (
 // take at least as many round trips.
 func TestArchivesPayNoRoundTripForEachBlob(t *testing.T) {
 	t.Parallel()
-	for _, job := range []string{"restore", "import"} {
+	for job, limit := range map[string]time.Duration{"restore": 60, "import": 23} {
 		t.Run(job, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
 				const roundTrip = 200 * time.Millisecond
@@ -55,8 +55,8 @@ func TestArchivesPayNoRoundTripForEachBlob(t *testing.T) {
 				}
 				must(err)
 
-				if took := time.Since(began) / roundTrip; took > 60 {
-					t.Errorf("the %s has taken %d round trips, want at most 60", job, took)
+				if took := time.Since(began) / roundTrip; took > limit {
+					t.Errorf("the %s has taken %d round trips, want at most %d", job, took, limit)
 				}
 				for i, img := range images {
 					m.pull(0, fmt.Sprint("app", i), "v1", img)

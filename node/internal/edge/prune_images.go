@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -206,7 +207,7 @@ type deletionPlan struct {
 	protection deletion.Protection
 	protected  map[imageRef]bool                 // images that the ledger keeps
 	roots      map[imageRef]bool                 // images that leave the ledger, even if something else keeps them
-	manifests  []taggedManifest                  // each before its children and attachments
+	manifests  [][]taggedManifest                // by image; each before its children and attachments
 	planned    map[string]map[digest.Digest]bool // those manifests, by repository
 	blobs      map[imageRef]bool
 	bytes      int64 // of the blobs that no other repository links
@@ -259,8 +260,10 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 	}); err != nil {
 		return err
 	}
+
+	var manifests []taggedManifest
 	for _, m := range unneeded {
-		p.manifests = append(p.manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags})
+		manifests = append(manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags})
 		p.planned[repo][m.Digest] = true
 		parsed, _, err := metadata.NewLoader(p.applier.cfg.Catalog, repo, p.applier.cfg.ReadManifest)(ctx, m.Digest)
 		if err != nil && !isAbsent(err) {
@@ -271,6 +274,9 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 				return err
 			}
 		}
+	}
+	if len(manifests) > 0 {
+		p.manifests = append(p.manifests, manifests)
 	}
 	return nil
 }
@@ -304,22 +310,15 @@ func (p *deletionPlan) execute(ctx context.Context) error {
 	if len(p.roots) == 0 {
 		return nil
 	}
-	catalog := p.applier.cfg.Catalog
-	for _, m := range slices.Backward(p.manifests) {
-		if _, err := catalog.DeleteTagged(metadata.WithoutUndo(ctx), m.Repo, m.Digest, m.tags); err != nil && !isAbsent(err) {
-			return err
-		}
+
+	budget := bulk.NewJobBudget()
+	if err := bulk.Each(ctx, budget, p.manifests, nil, p.deleteManifests); err != nil {
+		return err
 	}
-	for b := range p.blobs {
-		if isNamed, err := p.isNamedByKept(b); err != nil {
-			return err
-		} else if isNamed { // by an image that has arrived since the plan was made
-			continue
-		}
-		if _, err := catalog.UnlinkBlob(ctx, b.Repo, b.Digest); err != nil && !isAbsent(err) {
-			return err
-		}
+	if err := bulk.Each(ctx, budget, slices.Collect(maps.Keys(p.blobs)), nil, p.unlinkBlob); err != nil {
+		return err
 	}
+
 	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
 		l.Dropped = slices.DeleteFunc(l.Dropped, func(image droppedImage) bool { return p.roots[image.imageRef] })
 		for key, t := range l.Tags {
@@ -329,4 +328,26 @@ func (p *deletionPlan) execute(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// deleteManifests deletes the planned manifests of one image, its root last.
+func (p *deletionPlan) deleteManifests(ctx context.Context, manifests []taggedManifest) error {
+	for _, m := range slices.Backward(manifests) {
+		_, err := p.applier.cfg.Catalog.DeleteTagged(metadata.WithoutUndo(ctx), m.Repo, m.Digest, m.tags)
+		if err != nil && !isAbsent(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// unlinkBlob unlinks b, unless an image that has arrived since the plan was made names it.
+func (p *deletionPlan) unlinkBlob(ctx context.Context, b imageRef) error {
+	if isNamed, err := p.isNamedByKept(b); err != nil || isNamed {
+		return err
+	}
+	if _, err := p.applier.cfg.Catalog.UnlinkBlob(ctx, b.Repo, b.Digest); !isAbsent(err) {
+		return err
+	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -258,10 +259,13 @@ func TestAnImageThatAClientDeletesFirstStillLeavesTheLedger(t *testing.T) {
 // faultyCatalog fails one call. It deletes nothing, so that the same deletion can be repeated.
 type faultyCatalog struct {
 	Catalog
+	mu                 sync.Mutex
 	calls, failingCall int
 }
 
 func (c *faultyCatalog) countCall() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.calls++
 	if c.calls == c.failingCall {
 		return oci.ErrUnavailable
