@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"slices"
 	"strconv"
 	"strings"
@@ -367,12 +368,25 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		return nil, err
 	}
 	created := false
-	begun := time.Now()
-	defer func() { queue.Release(created, time.Since(begun)) }()
+	ctx, elapsed := startClockAtConnection(ctx)
+	defer func() { queue.Release(waiter, created, elapsed()) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
 	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
 	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 	return relayed, err
+}
+
+// startClockAtConnection returns a context for requests, and a function that tells how long ago the first of them got its
+// connection. On a long link, the round trips of a handshake would make each first copy look slow.
+func startClockAtConnection(ctx context.Context) (_ context.Context, elapsed func() time.Duration) {
+	began := time.Now()
+	var connectDelay atomic.Int64 // in nanoseconds
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) {
+		connectDelay.CompareAndSwap(0, max(int64(time.Since(began)), 1))
+	}}
+
+	elapsed = func() time.Duration { return time.Since(began) - time.Duration(connectDelay.Load()) }
+	return httptrace.WithClientTrace(ctx, trace), elapsed
 }
 
 // copyOffer holds the options for sending a copy to another node.

@@ -16,9 +16,12 @@ const (
 	minLinkConcurrency = 4
 	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
 	fastCopyDuration = time.Second
-	// initialBurstSize is how many bytes of awaited copies may exceed the limit before the link has proved slow.
-	// It saves small blobs the first round trips of the limit's rise, and takes two seconds at 1 Mbit/s.
-	initialBurstSize = 256 << 10
+	// initialWindow and maxWindow bound how many bytes of awaited copies may be under way beyond that limit. The window
+	// saves small blobs the round trips of the limit's rise. At first, it takes two seconds at 1 Mbit/s.
+	initialWindow = 256 << 10
+	maxWindow     = 4 << 20
+	// minWindowShare is the least that a copy takes of the window. It is about the size of a handshake.
+	minWindowShare = 4 << 10
 	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
 	// reconcile pass.
 	maxLinkQueueLen = 1024
@@ -39,7 +42,7 @@ type Queues struct {
 	byZone map[string]*Queue
 }
 
-// New returns queues that each let at most maxConcurrency copies be sent at once.
+// New returns queues that each let at most maxConcurrency copies be sent at once, and as many small ones in their window.
 func New(maxConcurrency int, log *slog.Logger) *Queues {
 	return &Queues{log: log, maxConcurrency: maxConcurrency, byZone: map[string]*Queue{}}
 }
@@ -51,7 +54,8 @@ type Queue struct {
 	mu          sync.Mutex
 	concurrency int     // current limit for inFlight
 	inFlight    int     // copies being sent
-	burstLeft   int64   // bytes that remain of initialBurstSize
+	window      int64   // current limit for windowUsed
+	windowUsed  int64   // bytes of the copies in flight that exceed concurrency
 	turns       int     // slots granted so far
 	waiting     []*Copy // in order of arrival
 	warnedFull  bool    // the warning about a full queue was logged since the queue was last empty
@@ -62,7 +66,9 @@ type Copy struct {
 	IsAwaited func() bool // reports whether a push waits for the copy
 	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
 	Size      int64       // of the blob, in bytes; 0 if it is unknown
-	granted   chan struct{}
+
+	granted     chan struct{}
+	windowShare int64 // bytes that the copy takes of the window; 0 if it is within the concurrency
 }
 
 // forZone returns the queue for a zone, and creates it on first use.
@@ -70,7 +76,7 @@ func (l *Queues) forZone(zone string) *Queue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byZone[zone] == nil {
-		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency, burstLeft: initialBurstSize}
+		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency, window: initialWindow}
 	}
 	return l.byZone[zone]
 }
@@ -135,33 +141,49 @@ func (q *Queue) cancelWait(t *Copy, cause error) error {
 			return cause
 		}
 	}
-	q.inFlight--
+	q.freeSlot(t)
 	q.admitWaiting()
 	return cause
 }
 
-// Release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
-// concurrency.
-func (q *Queue) Release(created bool, took time.Duration) {
+// Release frees the slot of t. If the copy was created, its duration raises or lowers the link's
+// concurrency and window.
+func (q *Queue) Release(t *Copy, created bool, took time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.inFlight--
 	switch {
 	case !created:
 	case took < fastCopyDuration:
+		q.widenWindow(t)
 		q.concurrency = min(q.concurrency+1, q.maxConcurrency)
 	default:
 		q.concurrency = max(q.concurrency/2, minLinkConcurrency)
-		q.burstLeft = 0
+		q.window = 0
 	}
+
+	q.freeSlot(t)
 	q.admitWaiting()
+}
+
+// widenWindow counts the fast copy t, if the window was what held copies back. The caller holds q.mu.
+func (q *Queue) widenWindow(t *Copy) {
+	needsWindow := t.windowShare > 0 || q.inFlight >= q.maxConcurrency
+	if needsWindow && q.windowUsed >= q.window/2 {
+		q.window = min(q.window+max(t.Size, minWindowShare), maxWindow)
+	}
+}
+
+// freeSlot undoes the admission of t. The caller holds q.mu.
+func (q *Queue) freeSlot(t *Copy) {
+	q.inFlight--
+	q.windowUsed -= t.windowShare
 }
 
 // admitWaiting grants free slots to waiting copies. The caller holds q.mu.
 func (q *Queue) admitWaiting() {
 	for len(q.waiting) > 0 {
 		i := q.nextToAdmit()
-		if q.inFlight >= q.concurrency && !q.tryBurst(q.waiting[i]) {
+		if q.inFlight >= q.concurrency && !q.tryWindow(q.waiting[i]) {
 			break
 		}
 		close(q.waiting[i].granted)
@@ -172,13 +194,16 @@ func (q *Queue) admitWaiting() {
 	q.warnedFull = q.warnedFull && len(q.waiting) > 0
 }
 
-// tryBurst reports whether t may be sent beyond the current limit, and if so takes its size from the initial burst.
-func (q *Queue) tryBurst(t *Copy) bool {
-	fits := t.Size > 0 && t.Size <= q.burstLeft && q.inFlight < q.maxConcurrency
+// tryWindow reports whether t may be sent beyond the concurrency, and if so takes its share of the window.
+func (q *Queue) tryWindow(t *Copy) bool {
+	share := max(t.Size, minWindowShare)
+	fits := t.Size > 0 && q.windowUsed+share <= q.window && q.inFlight < 2*q.maxConcurrency
 	if !fits || !t.IsAwaited() {
 		return false
 	}
-	q.burstLeft -= t.Size
+
+	t.windowShare = share
+	q.windowUsed += share
 	return true
 }
 

@@ -36,7 +36,7 @@ func TestLinkTurns(t *testing.T) {
 		}
 		k := l.forZone("b")
 		for range 7 {
-			k.Release(true, time.Minute)
+			k.Release(&Copy{}, true, time.Minute)
 			synctest.Wait()
 		}
 		want := []string{"push", "push", "push", "later 1", "push", "later 2", "later 3"}
@@ -44,12 +44,12 @@ func TestLinkTurns(t *testing.T) {
 			t.Errorf("entered in the order %v", got)
 		}
 		for range 4 {
-			k.Release(true, time.Millisecond)
+			k.Release(&Copy{}, true, time.Millisecond)
 		}
 		if k.concurrency != 2*minLinkConcurrency || k.inFlight != 0 {
 			t.Errorf("%d at once, %d under way", k.concurrency, k.inFlight)
 		}
-		k.Release(true, time.Minute)
+		k.Release(&Copy{}, true, time.Minute)
 		if k.concurrency != minLinkConcurrency {
 			t.Errorf("%d at once on a slow link", k.concurrency)
 		}
@@ -84,14 +84,14 @@ func TestLinkFull(t *testing.T) {
 	})
 }
 
-func TestInitialBurstIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T) {
+func TestInitialWindowIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T) {
 	for name, row := range map[string]struct {
 		size               int64
 		isAwaited, wasSlow bool
 		want               int
 	}{
 		"small":           {size: 16 << 10, isAwaited: true, want: 20},
-		"tiny":            {size: 100, isAwaited: true, want: 64},
+		"tiny":            {size: 100, isAwaited: true, want: 68},
 		"large":           {size: 1 << 20, isAwaited: true, want: 4},
 		"of unknown size": {isAwaited: true, want: 4},
 		"not awaited":     {size: 16 << 10, want: 4},
@@ -103,7 +103,7 @@ func TestInitialBurstIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T)
 		}
 		if row.wasSlow {
 			enqueue()
-			q.Release(true, time.Minute)
+			q.Release(&Copy{}, true, time.Minute)
 		}
 
 		for range 100 {
@@ -111,6 +111,32 @@ func TestInitialBurstIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T)
 		}
 		if q.inFlight != row.want {
 			t.Errorf("%s: %d of 100 copies are sent at once, want %d", name, q.inFlight, row.want)
+		}
+	}
+}
+
+func TestWindowGrowsOnlyWhileItIsUsed(t *testing.T) {
+	for atOnce, want := range map[int][]int{1000: {20, 56, 128, 128}, 1: {1, 1, 1, 1}} {
+		q := New(64, slog.New(slog.DiscardHandler)).forZone("b")
+		var sent []int
+		for range want {
+			var copies []*Copy
+			for range atOnce {
+				c := &Copy{Size: 16 << 10, IsAwaited: func() bool { return true }, granted: make(chan struct{})}
+				q.enqueue(c)
+				copies = append(copies, c)
+			}
+			sent = append(sent, q.inFlight)
+
+			// Each copy that ends admits others, which end unmeasured.
+			for i, c := range copies {
+				q.Release(c, i < sent[len(sent)-1], time.Millisecond)
+			}
+		}
+
+		if !slices.Equal(sent, want) || q.windowUsed != 0 || (atOnce == 1 && q.window != initialWindow) {
+			t.Errorf("of %d copies, the rounds send %v and leave %d of %d bytes used; want %v and none",
+				atOnce, sent, q.windowUsed, q.window, want)
 		}
 	}
 }
