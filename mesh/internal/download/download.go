@@ -240,6 +240,8 @@ func (dl *download) searchMembers(ctx context.Context, off int64, include func(i
 			suspected = append(suspected, s.ID)
 		case s.Down || dl.svc.peers.IsUnresponsive(s.ID) || dl.svc.silentZones.HasNode(s.ID):
 			down = append(down, s.ID)
+		case dl.expectsMiss && dl.svc.isRemote(s.ID):
+			others = append(others, s.ID)
 		case len(likely) <= 2*r.Replicas():
 			likely = append(likely, s.ID)
 		default:

@@ -26,6 +26,7 @@ type purpose struct {
 
 	skipsZoneHead bool // this node was itself asked as the head, or must leave no copy there
 	isLowPriority bool // the push does not wait for this copy, so client traffic goes first
+	expectsMiss   bool // the metadata does not know the blob, so other zones are asked at once
 	resumesImport bool // another node began the import, so members may have a partial copy
 }
 

@@ -18,7 +18,8 @@ func (svc *Service) OpenUncached(ctx context.Context, d digest.Digest, read oci.
 }
 
 func (svc *Service) streamFromLiveMembers(ctx context.Context, d digest.Digest, read oci.Read) (f io.ReadSeekCloser, size int64, err error) {
-	dl := svc.newDownload(d, purpose{kind: forProxy, read: read, skipsZoneHead: true})
+	isUnknown := svc.sizes != nil && deltaTransport{svc}.LookUpSizes([]digest.Digest{d})[0] <= 0
+	dl := svc.newDownload(d, purpose{kind: forProxy, read: read, skipsZoneHead: true, expectsMiss: isUnknown})
 	for _, n := range svc.self.Members.Ring().Nodes() {
 		if svc.self.Members.Down(n.ID) {
 			dl.tried[n.ID] = true
