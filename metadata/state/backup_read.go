@@ -60,6 +60,19 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 // VisitBackupRepositories calls visit with each repository of the stream that include accepts, in the order
 // of their names. It holds one of them in memory at a time.
 func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, visit func(repo string, r BackupRepository)) error {
+	return visitBackupRepositories(stream, include, BackupRepository.addRecord, visit)
+}
+
+// VisitBackupOutlines is like VisitBackupRepositories for all repositories, with far less memory: TagTimes is empty,
+// and so is each Body that is not nil.
+func VisitBackupOutlines(stream io.Reader, visit func(repo string, r BackupRepository)) error {
+	return visitBackupRepositories(stream, func(string) bool { return true }, BackupRepository.addOutline, visit)
+}
+
+func visitBackupRepositories(
+	stream io.Reader, include func(repo string) bool,
+	add func(r BackupRepository, key, value []byte) error, visit func(repo string, r BackupRepository),
+) error {
 	var name string
 	var current *BackupRepository // nil while the records of name are skipped
 	flush := func() {
@@ -80,7 +93,7 @@ func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, v
 		if current == nil {
 			return nil
 		}
-		return current.addRecord(rest, value)
+		return add(*current, rest, value)
 	})
 	if err == nil {
 		flush()
@@ -162,6 +175,25 @@ func (r BackupRepository) addRecord(key, value []byte) error {
 		return ErrRecord
 	}
 	return err
+}
+
+// addOutline is addRecord for VisitBackupOutlines.
+func (r BackupRepository) addOutline(key, value []byte) error {
+	if err := r.addRecord(key, value); err != nil {
+		return err
+	}
+
+	switch key[0] {
+	case kindManifestTag:
+		clear(r.TagTimes)
+	case kindManifest:
+		d := formatDigest(key[1:])
+		if m := r.Manifests[d]; m.Body != nil {
+			m.Body = []byte{}
+			r.Manifests[d] = m
+		}
+	}
+	return nil
 }
 
 func decodeBackupManifest(value []byte) (BackupManifest, error) {

@@ -38,7 +38,7 @@ func findGaps(metadata io.Reader, lacks lacksFunc, missing []admin.MissingBlob) 
 			unplaced[m.Digest] = &missing[i]
 		}
 	}
-	err = state.VisitBackupRepositories(metadata, func(string) bool { return true }, func(repo string, r state.BackupRepository) {
+	err = state.VisitBackupOutlines(metadata, func(repo string, r state.BackupRepository) {
 		gaps.addRepository(repo, r, func(d digest.Digest, isLinked bool) bool {
 			if m := unplaced[d]; m != nil && m.Repository == "" {
 				m.Repository = repo
@@ -50,6 +50,7 @@ func findGaps(metadata io.Reader, lacks lacksFunc, missing []admin.MissingBlob) 
 }
 
 func (g *Gaps) addRepository(repo string, r state.BackupRepository, lacks lacksFunc) {
+	// To save memory, isIncomplete has only manifests, and isNamed only what is incomplete.
 	isIncomplete := map[digest.Digest]bool{}
 	isNamed := map[digest.Digest]bool{}
 	var check func(d digest.Digest) bool
@@ -57,20 +58,26 @@ func (g *Gaps) addRepository(repo string, r state.BackupRepository, lacks lacksF
 		if result, isChecked := isIncomplete[d]; isChecked {
 			return result
 		}
-		isIncomplete[d] = false // ends a cycle, which only a forged backup can have
 		m, isManifest := r.Manifests[d]
-		_, isLinked := r.Blobs[d]
-		result := (!isManifest || m.Body == nil) && lacks(d, isLinked || isManifest)
+		if !isManifest {
+			_, isLinked := r.Blobs[d]
+			return lacks(d, isLinked)
+		}
+
+		isIncomplete[d] = false // ends a cycle, which only a forged backup can have
+		result := m.Body == nil && lacks(d, true)
 		for _, part := range m.References {
-			isNamed[part] = true // the index stands for its platforms
-			result = check(part) || result
+			if check(part) {
+				isNamed[part] = true // the index stands for its platforms
+				result = true
+			}
 		}
 		isIncomplete[d] = result
 		return result
 	}
 	for _, tag := range slices.Sorted(maps.Keys(r.Tags)) {
-		isNamed[r.Tags[tag]] = true
 		if check(r.Tags[tag]) {
+			isNamed[r.Tags[tag]] = true
 			g.add(repo + ":" + tag)
 		}
 	}
