@@ -359,9 +359,13 @@ func (b *backupFile) writeAndVerify(r io.Reader, level uint32) error {
 	return nil
 }
 
+// soleVoterPollInterval is how often becomeSoleVoter reads Raft's configuration, which announces no change.
+const soleVoterPollInterval = 10 * time.Millisecond
+
 // becomeSoleVoter has all other voters demoted, and waits for that. This node must be the leader.
 func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
-	for ; ; backoff.Sleep(ctx, c.cfg.Timing.Tick) {
+	var requestedAt time.Time
+	for ; ; backoff.Sleep(ctx, soleVoterPollInterval) {
 		switch {
 		case ctx.Err() != nil:
 			return oci.ErrUnavailable.Because("the other voters did not become non-voters in time").Wrap(ctx.Err())
@@ -369,7 +373,11 @@ func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
 			return errNotLeader.WithDetail(c.leader())
 		case c.isSoleVoter():
 			return nil
+		case time.Since(requestedAt) < c.cfg.Timing.Tick:
+			continue
 		}
+
+		requestedAt = time.Now()
 		for _, m := range c.state.Members() { // include non-voters, so that none is promoted as a replacement
 			if m.ID != c.cfg.ID {
 				c.demotions.add(m.ID, time.Now().Add(demotionTTL))

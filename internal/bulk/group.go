@@ -58,6 +58,15 @@ func (b Budget) NewGroup(ctx context.Context) *Group {
 // Context ends when a transfer fails, and with Wait.
 func (g *Group) Context() context.Context { return g.ctx }
 
+// Start runs step in the background, as a transfer that holds no bytes. It fails once the group has.
+func (g *Group) Start(step func(context.Context) error) error {
+	share, err := g.reserve(0)
+	if err == nil {
+		g.runWithShare(share, step)
+	}
+	return err
+}
+
 // ReadAndStart waits until the budget has room for size bytes, reads them from content, and passes them to transfer
 // in the background. It fails once the group has. An error of content leaves the other transfers running.
 func (g *Group) ReadAndStart(content io.Reader, size int64, transfer func(context.Context, []byte) error) error {

@@ -12,10 +12,8 @@ import (
 )
 
 const (
-	// maxRequests is half of what a node allows one account by default.
+	// maxRequests is half of what a node allows one account by default. It can resume as many uploads after a broken connection.
 	maxRequests = 128
-	// maxUploads is how many uploads of one account a node can resume after a broken connection.
-	maxUploads = 64
 
 	// After an overload, a Sender waits for overloadDelay, and divides its limit by overloadDivisor.
 	overloadDelay   = time.Second
@@ -66,7 +64,7 @@ func Upload[T any](
 	send func(context.Context, T, io.Reader) error,
 ) error {
 	return sendInRounds(ctx, s, items, func(r *round, requests []*request[T]) error {
-		uploads := NewBudget(Memory, min(s.limit, maxUploads)).NewGroup(ctx)
+		uploads := NewBudget(Memory, s.limit).NewGroup(ctx)
 		err := Each(uploads.Context(), reads, requests, nil, func(ctx context.Context, q *request[T]) error {
 			if r.isOverloaded.Load() {
 				return nil

@@ -198,6 +198,10 @@ func (o *upstreamClient) recordBackgroundResult(err error) {
 // collectStatuses asks all live members for their reports, and merges them into one status for each
 // upstream.
 func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []admin.UpstreamStatus {
+	if len(all) == 0 {
+		return nil
+	}
+
 	isDown := func(n ring.Node) bool { return n.Down && n.ID != m.ID }
 	fetchReports := func(ctx context.Context, n ring.Node) (reports map[string]upstreamReport, _ error) {
 		if n.ID == m.ID {

@@ -70,24 +70,34 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 	if err := a.cfg.Disk.Full(); err != nil { // also for a backup without blobs
 		return nil, err
 	}
-	// This check only spares a useless upload. The leader repeats it, so an outdated replica does no harm.
-	_ = a.cfg.Catalog.Sync(ctx)
-	if err := a.cfg.Catalog.CheckRestorable(); err != nil {
-		return nil, err
+	if oci.IsDryRun(ctx) || a.cfg.Catalog.CheckRestorable() != nil {
+		if err := a.checkRestorable(ctx); err != nil {
+			return nil, err
+		}
 	}
 	var restored admin.Restored
 	if oci.IsDryRun(ctx) { // reading the archive would store its blobs
 		return restored, nil
 	}
 
+	// This replica sees no obstacle, so the first blobs need not wait for the round trip that confirms it.
 	blobs := a.newBlobRestore(ctx, isBestEffort)
-	err := a.restoreEntries(ctx, r, blobs, &restored)
+	err := blobs.storing.Start(a.checkRestorable)
+	if err == nil {
+		err = a.restoreEntries(ctx, r, blobs, &restored)
+	}
 
 	// A blob that has failed precedes the entry at which the reading has stopped.
 	if err := cmp.Or(blobs.storing.Wait(), err); err != nil {
 		return nil, err
 	}
 	return restored, nil
+}
+
+// checkRestorable only spares a useless upload. The leader repeats the check, so an outdated replica does no harm.
+func (a *Archiver) checkRestorable(ctx context.Context) error {
+	_ = a.cfg.Catalog.Sync(ctx)
+	return a.cfg.Catalog.CheckRestorable()
 }
 
 // restoreEntries passes the blobs of an archive to blobs, and restores its metadata once they are all stored.
