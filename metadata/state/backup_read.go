@@ -60,19 +60,6 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 // VisitBackupRepositories calls visit with each repository of the stream that include accepts, in the order
 // of their names. It holds one of them in memory at a time.
 func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, visit func(repo string, r BackupRepository)) error {
-	return visitBackupRepositories(stream, include, BackupRepository.addRecord, visit)
-}
-
-// VisitBackupOutlines is like VisitBackupRepositories for all repositories, with far less memory: TagTimes is empty,
-// and so is each Body that is not nil.
-func VisitBackupOutlines(stream io.Reader, visit func(repo string, r BackupRepository)) error {
-	return visitBackupRepositories(stream, func(string) bool { return true }, BackupRepository.addOutline, visit)
-}
-
-func visitBackupRepositories(
-	stream io.Reader, include func(repo string) bool,
-	add func(r BackupRepository, key, value []byte) error, visit func(repo string, r BackupRepository),
-) error {
 	var name string
 	var current *BackupRepository // nil while the records of name are skipped
 	flush := func() {
@@ -93,12 +80,32 @@ func visitBackupRepositories(
 		if current == nil {
 			return nil
 		}
-		return add(*current, rest, value)
+		return current.addRecord(rest, value)
 	})
 	if err == nil {
 		flush()
 	}
 	return err
+}
+
+// VisitBackupParts is like VisitBackupRepositories for all repositories, but holds only one record in memory. Each part
+// has at most one blob, manifest or tag, and is valid until visit returns. A repository's blobs come first, then its
+// manifests, and then its tags in their order.
+func VisitBackupParts(stream io.Reader, visit func(repo string, part BackupRepository)) error {
+	part := newBackupRepository()
+	return scanStream(stream, []byte{keyRepo}, func(key, value []byte) error {
+		repo, rest, _ := bytes.Cut(key, []byte{0})
+		if err := part.addRecord(rest, value); err != nil {
+			return err
+		}
+
+		visit(string(repo), part)
+		clear(part.Tags)
+		clear(part.TagTimes)
+		clear(part.Manifests)
+		clear(part.Blobs)
+		return nil
+	})
 }
 
 // VisitBackupTagStacks calls visit with the encoded parts of each tag's stack, newest first. The first part ends with a gap,
@@ -175,25 +182,6 @@ func (r BackupRepository) addRecord(key, value []byte) error {
 		return ErrRecord
 	}
 	return err
-}
-
-// addOutline is addRecord for VisitBackupOutlines.
-func (r BackupRepository) addOutline(key, value []byte) error {
-	if err := r.addRecord(key, value); err != nil {
-		return err
-	}
-
-	switch key[0] {
-	case kindManifestTag:
-		clear(r.TagTimes)
-	case kindManifest:
-		d := formatDigest(key[1:])
-		if m := r.Manifests[d]; m.Body != nil {
-			m.Body = []byte{}
-			r.Manifests[d] = m
-		}
-	}
-	return nil
 }
 
 func decodeBackupManifest(value []byte) (BackupManifest, error) {

@@ -1,13 +1,16 @@
 package archive
 
 import (
+	"crypto/sha256"
 	"io"
 	"maps"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -38,53 +41,120 @@ func findGaps(metadata io.Reader, lacks lacksFunc, missing []admin.MissingBlob) 
 			unplaced[m.Digest] = &missing[i]
 		}
 	}
-	err = state.VisitBackupOutlines(metadata, func(repo string, r state.BackupRepository) {
-		gaps.addRepository(repo, r, func(d digest.Digest, isLinked bool) bool {
-			if m := unplaced[d]; m != nil && m.Repository == "" {
-				m.Repository = repo
-			}
-			return lacks(d, isLinked)
-		})
+
+	var current *gapSearch
+	lacksAndPlaces := func(d digest.Digest, isLinked bool) bool {
+		if m := unplaced[d]; m != nil && m.Repository == "" {
+			m.Repository = current.repo
+		}
+		return lacks(d, isLinked)
+	}
+
+	current = newGapSearch("", &gaps, lacksAndPlaces)
+	err = state.VisitBackupParts(metadata, func(repo string, part state.BackupRepository) {
+		if repo != current.repo {
+			current.addUntagged()
+			current = newGapSearch(repo, &gaps, lacksAndPlaces)
+		}
+		current.addPart(part)
 	})
+	if err == nil {
+		current.addUntagged()
+	}
 	return gaps, explainMetadataError(err)
 }
 
 func (g *Gaps) addRepository(repo string, r state.BackupRepository, lacks lacksFunc) {
-	// To save memory, isIncomplete has only manifests, and isNamed only what is incomplete.
-	isIncomplete := map[digest.Digest]bool{}
-	isNamed := map[digest.Digest]bool{}
-	var check func(d digest.Digest) bool
-	check = func(d digest.Digest) bool {
-		if result, isChecked := isIncomplete[d]; isChecked {
-			return result
-		}
-		m, isManifest := r.Manifests[d]
-		if !isManifest {
-			_, isLinked := r.Blobs[d]
-			return lacks(d, isLinked)
-		}
+	search := newGapSearch(repo, g, lacks)
+	search.addPart(r)
+	search.addUntagged()
+}
 
-		isIncomplete[d] = false // ends a cycle, which only a forged backup can have
-		result := m.Body == nil && lacks(d, true)
-		for _, part := range m.References {
-			if check(part) {
-				isNamed[part] = true // the index stands for its platforms
-				result = true
-			}
-		}
-		isIncomplete[d] = result
-		return result
+// gapSearch finds the incomplete images of one repository. It keeps few bytes for each, because there may be 200,000.
+type gapSearch struct {
+	repo      string
+	gaps      *Gaps
+	lacks     lacksFunc
+	isLinked  map[blobKey]bool
+	manifests map[digest.Digest]*manifestCheck
+}
+
+// blobKey stands for a digest of any algorithm, in a third of the memory.
+type blobKey [sha256.Size]byte
+
+func hashBlobKey(d digest.Digest) blobKey { return sha256.Sum256([]byte(d)) }
+
+type manifestCheck struct {
+	unchecked    []digest.Digest // references that may be manifests, which can come later in the backup
+	isIncomplete bool
+	isNamed      bool // a tag or an index stands for the manifest
+}
+
+func newGapSearch(repo string, gaps *Gaps, lacks lacksFunc) *gapSearch {
+	return &gapSearch{
+		repo: repo, gaps: gaps, lacks: lacks,
+		isLinked: map[blobKey]bool{}, manifests: map[digest.Digest]*manifestCheck{},
 	}
-	for _, tag := range slices.Sorted(maps.Keys(r.Tags)) {
-		if check(r.Tags[tag]) {
-			isNamed[r.Tags[tag]] = true
-			g.add(repo + ":" + tag)
+}
+
+// addPart takes the whole repository, or its parts in the order of state.VisitBackupParts.
+func (s *gapSearch) addPart(part state.BackupRepository) {
+	for d := range part.Blobs {
+		s.isLinked[hashBlobKey(d)] = true
+	}
+	for d, m := range part.Manifests {
+		s.addManifest(d, m)
+	}
+	for _, tag := range slices.Sorted(maps.Keys(part.Tags)) {
+		if s.checkNamed(part.Tags[tag]) {
+			s.gaps.add(s.repo + ":" + tag)
 		}
 	}
-	incomplete := slices.DeleteFunc(slices.Sorted(maps.Keys(r.Manifests)), func(d digest.Digest) bool { return !check(d) })
-	for _, d := range incomplete {
-		if !isNamed[d] {
-			g.add(repo + "@" + d.String())
+}
+
+func (s *gapSearch) addManifest(d digest.Digest, m state.BackupManifest) {
+	isIndex := m.MediaType == v1.MediaTypeImageIndex || m.MediaType == oci.TypeDockerList
+	check := &manifestCheck{isIncomplete: m.Body == nil && s.lacks(d, true)}
+	for _, reference := range m.References {
+		if isIndex || !s.isLinked[hashBlobKey(reference)] {
+			check.unchecked = append(check.unchecked, reference)
+		} else if s.lacks(reference, true) {
+			check.isIncomplete = true
+		}
+	}
+	s.manifests[d] = check
+}
+
+// checkNamed reports whether d, to which a tag or a manifest leads, is incomplete.
+func (s *gapSearch) checkNamed(d digest.Digest) bool {
+	m := s.manifests[d]
+	if m == nil {
+		return s.lacks(d, s.isLinked[hashBlobKey(d)])
+	}
+
+	m.isNamed = true
+	s.checkReferences(m)
+	return m.isIncomplete
+}
+
+func (s *gapSearch) checkReferences(m *manifestCheck) {
+	references := m.unchecked
+	m.unchecked = nil // also ends a cycle, which only a forged backup can have
+	for _, reference := range references {
+		if s.checkNamed(reference) {
+			m.isIncomplete = true
+		}
+	}
+}
+
+// addUntagged adds the incomplete manifests to which no tag and no index leads.
+func (s *gapSearch) addUntagged() {
+	for _, m := range s.manifests {
+		s.checkReferences(m)
+	}
+	for _, d := range slices.Sorted(maps.Keys(s.manifests)) {
+		if m := s.manifests[d]; m.isIncomplete && !m.isNamed {
+			s.gaps.add(s.repo + "@" + d.String())
 		}
 	}
 }

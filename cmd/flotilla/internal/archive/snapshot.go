@@ -231,7 +231,7 @@ func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map
 	}
 	defer metadata.Close()
 	hasOtherSize := map[digest.Digest]bool{}
-	err = state.VisitBackupOutlines(metadata, func(_ string, r state.BackupRepository) {
+	err = state.VisitBackupParts(metadata, func(_ string, r state.BackupRepository) {
 		for d, size := range r.Blobs {
 			if stored, exists := sizes[d]; exists && stored != size {
 				hasOtherSize[d] = true
