@@ -88,6 +88,26 @@ func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, v
 	return err
 }
 
+// VisitBackupParts is like VisitBackupRepositories for all repositories, but holds only one record in memory. Each part
+// has at most one blob, manifest or tag, and is valid until visit returns. A repository's blobs come first, then its
+// manifests, and then its tags in their order.
+func VisitBackupParts(stream io.Reader, visit func(repo string, part BackupRepository)) error {
+	part := newBackupRepository()
+	return scanStream(stream, []byte{keyRepo}, func(key, value []byte) error {
+		repo, rest, _ := bytes.Cut(key, []byte{0})
+		if err := part.addRecord(rest, value); err != nil {
+			return err
+		}
+
+		visit(string(repo), part)
+		clear(part.Tags)
+		clear(part.TagTimes)
+		clear(part.Manifests)
+		clear(part.Blobs)
+		return nil
+	})
+}
+
 // VisitBackupTagStacks calls visit with the encoded parts of each tag's stack, newest first. The first part ends with a gap,
 // because the tag may have moved after the backup.
 func VisitBackupTagStacks(stream io.Reader, visit func(repo, tag string, part []byte)) error {
