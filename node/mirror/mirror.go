@@ -34,6 +34,7 @@ import (
 type Catalog interface {
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
+	TagHere(repo, tag string) (metadata.TagDetails, error)
 	Tags(ctx context.Context, repo string, p metadata.Page) (metadata.List[string], error)
 	Referrers(ctx context.Context, repo string, subject digest.Digest, artifactType string, p metadata.Page) (metadata.List[v1.Descriptor], error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
@@ -307,6 +308,21 @@ func (m *Mirror) recordServed(u *upstreamConfig, repo string, f lookupResult) {
 type cachedTag struct {
 	lookupResult
 	expires time.Time
+	stored  digest.Digest // what the tag named in the mesh before the lookup; "" if that is unknown
+}
+
+// isFresh reports whether last may be served without asking the coordinator again.
+func (m *Mirror) isFresh(tag reference, last cachedTag) bool {
+	if !time.Now().Before(last.expires) {
+		return false
+	}
+	if last.Warning == "" || last.stored == "" {
+		return true
+	}
+
+	// A result with a warning falls back on the mesh's tag, and may last for a whole back-off. The tag can move meanwhile.
+	current, err := m.Catalog.TagHere(tag.repo, tag.name)
+	return err != nil || current.Digest == last.stored || current.Digest == last.Digest
 }
 
 // resolveTag returns the digest of a tag, from this node's cache or from the coordinator. If no
@@ -318,7 +334,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		m.tagCache.Remove(key) // a client or a site list may have set the tag since
 	}
 	last, _ := m.tagCache.Get(key)
-	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) && !m.mayBeRecalled(u, q.Repo, last.Digest) {
+	if m.isFresh(key, last) && m.canServeManifest(q.Repo, last.Digest) && !m.mayBeRecalled(u, q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
@@ -355,7 +371,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	cached := f
 	cached.Fetched = false
 	cached.Manifest = nil
-	m.tagCache.Put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
+	m.tagCache.Put(key, cachedTag{cached, time.Now().Add(f.Good), stored.Digest}, confirmationTTL)
 	return f, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -104,6 +105,24 @@ func TestATagMovesOnlyFromTheImageThatWasReadAndOnlyToAnAllowedOne(t *testing.T)
 			}
 		})
 	}
+}
+
+func TestFallbackForATagEndsWhenTheTagMoves(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "during an outage", func(m *loneMirror) {
+		m.statuses["v1"] = http.StatusInternalServerError
+
+		for _, image := range []string{"a", "b"} {
+			want := m.cache(mirroredRepo, image, "v1")
+
+			u, name, err := m.upstreamFor(mirroredRepo)
+			m.check(err)
+			got, err := m.resolveTag(m.t.Context(), u, lookupRequest{Repo: mirroredRepo, Name: name, Reference: "v1"})
+			if err != nil || got.Digest != want || got.Warning == "" {
+				m.t.Errorf("with the tag on the image %s, it resolves to %+v, %v; want %s with a warning", image, got, err, want)
+			}
+		}
+	})
 }
 
 // describeRule names the architectures that must be copied, and after a slash those that a sync keeps.
