@@ -139,6 +139,10 @@ func TestRecallsAndSmallFixesPassQueuedDeltasAtASite(t *testing.T) {
 		c.publish("pos/till", "stable", bad)
 		shop := c.newMeteredShop(1)
 		c.awaitShop(admin.SiteComplete, "", bad)
+
+		// Half a second of this rate may be under way. Without a rate, the fast link of a test admits many more layers.
+		const rate = 2 * slots << 20
+		c.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"rate":%d}`, rate))
 		for i, img := range bulk {
 			c.releaseQueued(fmt.Sprint("pos/bulk", i), img)
 		}

@@ -78,7 +78,9 @@ func TestAReleaseReachesASiteBesideATrickleOfPulls(t *testing.T) {
 		defer startTrickle(func(i int) {
 			img := newImage(20_000)
 			h.publish("pos/other", fmt.Sprint("v", i), img)
-			shop.awaitImage("pos/other", fmt.Sprint("v", i), img)
+			if err := shop.tryPull(0, "pos/other", fmt.Sprint("v", i), img); err != nil {
+				t.Error(err)
+			}
 		})()
 		if beside := release("v3"); beside > alone+2*time.Second {
 			t.Errorf("a release takes %v beside the pulls, and %v without them", beside, alone)
