@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -561,4 +562,17 @@ type viewBuilder func(*http.Request) (web.View, error)
 func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
 	repo := mux.Vars(r)["name"]
 	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
+}
+
+// isUse reports whether the sender's pulls keep images from expiring.
+func (s *server) isUse(r *http.Request) bool {
+	if s.isFromScanRobot(r) {
+		return false
+	}
+	account := requestStateFrom(r).accountName
+	if account == "" {
+		return true
+	}
+	current, _ := s.currentHousekeeping()
+	return !slices.Contains(current.IgnorePullsBy, account)
 }

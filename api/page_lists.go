@@ -220,25 +220,6 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// parseLastTag reads the parameters last and set: the name and time of the tag that ended the previous page.
-func parseLastTag(r *http.Request) (tag metadata.TagDetails, _ error) {
-	q := r.URL.Query()
-	if q.Get("last") == "" {
-		return tag, nil
-	}
-
-	nanoseconds, err := strconv.ParseInt(q.Get("set"), 10, 64)
-	if err != nil {
-		return tag, oci.ErrUnsupported.Because("set must be a time in nanoseconds")
-	}
-
-	tag.Name = q.Get("last")
-	if nanoseconds != 0 { // a tag from before the history has no time
-		tag.Set = time.Unix(0, nanoseconds)
-	}
-	return tag, nil
-}
-
 // addTagRows adds one page of the tags that match the view's filter, in the requested order.
 func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 	q := r.URL.Query()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"strconv"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -27,4 +28,23 @@ func parsePageParams(r *http.Request, checkLast func(last string) error) (metada
 		p.N = int(v)
 	}
 	return p, nil
+}
+
+// parseLastTag reads the parameters last and set: the name and time of the tag that ended the previous page.
+func parseLastTag(r *http.Request) (tag metadata.TagDetails, _ error) {
+	q := r.URL.Query()
+	if q.Get("last") == "" {
+		return tag, nil
+	}
+
+	nanoseconds, err := strconv.ParseInt(q.Get("set"), 10, 64)
+	if err != nil {
+		return tag, oci.ErrUnsupported.Because("set must be a time in nanoseconds")
+	}
+
+	tag.Name = q.Get("last")
+	if nanoseconds != 0 { // a tag from before the history has no time
+		tag.Set = time.Unix(0, nanoseconds)
+	}
+	return tag, nil
 }

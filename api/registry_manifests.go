@@ -28,19 +28,6 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// isUse reports whether the sender's pulls keep images from expiring.
-func (s *server) isUse(r *http.Request) bool {
-	if s.isFromScanRobot(r) {
-		return false
-	}
-	account := requestStateFrom(r).accountName
-	if account == "" {
-		return true
-	}
-	current, _ := s.currentHousekeeping()
-	return !slices.Contains(current.IgnorePullsBy, account)
-}
-
 // sendManifest ignores Accept and sends the manifest as it was pushed, because a conversion would change the digest.
 func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool) error {
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
