@@ -95,7 +95,11 @@ func breakUpstream(fault func() registrytest.Fault) func(*cluster) (func(int) er
 	return func(c *cluster) (func(int) error, func()) {
 		hub := c.outside(0, registrytest.DockerHub)
 		name := hub.Name("plans")
+		var pulls sync.WaitGroup
 		pull := func(n int) error {
+			pulls.Add(1)
+			defer pulls.Done()
+
 			tag := fmt.Sprint("v", n)
 			return c.pullMirrored(0, asNamed(hub.Host, name), tag, hub.Image(name, "amd64", []int{100<<10 + n}, tag).Digest)
 		}
@@ -103,7 +107,12 @@ func breakUpstream(fault func() registrytest.Fault) func(*cluster) (func(int) er
 			c.t.Fatal(err)
 		}
 		hub.Break(fault())
-		return pull, func() { hub.Break(registrytest.Fault{}) }
+		return pull, func() {
+			hub.Break(registrytest.Fault{})
+
+			// Pulls that have reached the stalled upstream still fail, at their timeouts.
+			pulls.Wait()
+		}
 	}
 }
 
