@@ -107,6 +107,9 @@ measure_fill() {
   start_link "$1"
   start_centre small
   start_site 0 "${@:2}"
+
+  # The centre evaluates its pins once a second at most, and has just done so.
+  sleep 1
   measure 'h0 h1' fill_site small
   verify_site small
 }

@@ -34,13 +34,15 @@ type windowLimits struct {
 var windows = [laneKinds]windowLimits{
 	lookupLane:    {client: MaxTransfers * lookupCost, initialBackground: 8 * lookupCost, maxBackground: MaxTransfers * lookupCost},
 	rangeLane:     {client: 32 * rangeCost}, // a client for models reads 16 at once
-	smallBlobLane: {client: 32 << 20, initialBackground: 160 << 10, maxBackground: 16 << 20},
+	smallBlobLane: {client: 32 << 20, initialBackground: 256 << 10, maxBackground: 16 << 20},
 	largeBlobLane: {client: 64 << 20, maxBackground: 32 << 20},
 }
 
 const (
 	// queueDelay is how long a lane's background transfers may queue on the link, and so delay an urgent request.
 	queueDelay = 500 * time.Millisecond
+	// maxGrowth is the factor by which a window grows in a round trip without a sign of a full link.
+	maxGrowth = 4
 	// maxRoundTrip limits the time that counts as a transfer's latency. On a thin link, even the quickest takes long.
 	maxRoundTrip = 750 * time.Millisecond
 	// measurementTTL is how long an idle lane trusts its window. The link may have changed since.
@@ -182,11 +184,16 @@ func (l *lane) measure(t *transfer, now time.Time) {
 	l.quickest = min(cmp.Or(l.quickest, took), took, maxRoundTrip)
 
 	// Without the latency, the first round trip already shows a fast link. The floor limits the error if all took as long.
-	busy := max(took-l.quickest, took/4)
+	busy := max(took-l.quickest, took/maxGrowth)
 	rate := float64(l.finished-t.finishedAtStart) / busy.Seconds()
 	room := int64(rate * (l.quickest + queueDelay).Seconds())
 
 	// The first of a batch to end has seen little of its rate. So the window shrinks only by not replacing t.
 	kept := min(l.measured-t.cost, l.underWay)
+
+	// While nothing queues for long, the rate shows only the window, and not the link.
+	if took < queueDelay {
+		kept = min(l.measured+(maxGrowth-1)*t.cost, maxGrowth*(l.underWay+t.cost))
+	}
 	l.measured = min(max(room, kept), windows[t.laneKind].maxBackground)
 }

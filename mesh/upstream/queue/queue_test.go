@@ -76,8 +76,8 @@ func TestHowManyTransfersStartAtOnce(t *testing.T) {
 		"blobs of negative size":  {blob(Client, -1<<40), MaxTransfers},
 		"ranges":                  {Request{Kind: Range}, 32},
 		"background lookups":      {Request{Priority: Background}, 8},
-		"small background blobs":  {blob(Background, 15<<10), 10},
-		"small blobs of a recall": {blob(Recall, 15<<10), 10},
+		"small background blobs":  {blob(Background, 15<<10), 16},
+		"small blobs of a recall": {blob(Recall, 15<<10), 16},
 		"large background blobs":  {blob(Background, 1<<30), DefaultStreams},
 		"under a low rate":        {Request{Priority: Background, Kind: Blob, Size: 1 << 30, Streams: 1}, 1},
 		"near the end of a budget": {
