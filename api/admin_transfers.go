@@ -17,7 +17,7 @@ import (
 const (
 	maxResumableImports  = 1
 	maxResumableArchives = 4 // each of backups, restores and exports
-	maxResumableBlobs    = 128
+	maxResumableBlobs    = 224
 )
 
 // The kinds of requests that can be resumed.

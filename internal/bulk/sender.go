@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// maxRequests is half of what a node allows one account by default. It can resume as many uploads after a broken connection.
-	maxRequests = 128
+	// maxRequests leaves the account's other clients an eighth of what a node allows it by default. The node can resume as
+	// many uploads after a broken connection.
+	maxRequests = 224
 
 	// After an overload, a Sender waits for overloadDelay, and divides its limit by overloadDivisor.
 	overloadDelay   = time.Second
