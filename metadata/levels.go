@@ -17,6 +17,9 @@ import (
 // FeatureLevel is the highest feature level that this version supports.
 const FeatureLevel = state.FeatureLevel
 
+// LevelWaiting is the feature level of the settings that make images wait.
+const LevelWaiting = state.LevelWaiting
+
 // MinLevel is the feature level of the previous minor version. The data of a lower level opens and is served, but only
 // the members may change until all have announced MinLevel. So no other package needs to know a lower level.
 const MinLevel = 12

@@ -8,7 +8,7 @@ import (
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 12
+const FeatureLevel = 13
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -47,6 +47,10 @@ const LevelBucket = 11
 
 // LevelBucketFaults added the faults of saved objects, and marks for the blobs that only a manifest references.
 const LevelBucketFaults = 12
+
+// LevelWaiting added settings that make images wait: for a minimum age, for an unmetered link, and for the budget of a
+// month. They have no operation of their own, but an older member would ignore them.
+const LevelWaiting = 13
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
