@@ -43,6 +43,14 @@ func (c *Catalog) WasRemoved(id string) (bool, error) {
 	return removed, wrapReadError("member", err)
 }
 
+// HasRejoined reports whether the node id of another epoch has joined this one: under its name and a new ID, or as the member
+// that it still is.
+func (c *Catalog) HasRejoined(id, name string) bool {
+	return slices.ContainsFunc(c.Members(), func(m Member) bool {
+		return m.Name == name && (m.ID != id || slices.Contains(c.cfg.Alive(), m.ID))
+	})
+}
+
 func isMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }

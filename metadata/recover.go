@@ -70,7 +70,8 @@ type Recovered struct {
 	// Changes are those in the log that are newer than RecoverConfig.Since.
 	Changes Changes
 	// HasRival says that the node has lately met a running side of a split, which it could join.
-	HasRival bool
+	HasRival   bool
+	RivalEpoch Epoch // of that side; 0 if it is unknown
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
@@ -368,6 +369,11 @@ func (r *recovery) appendNewEpoch(found Recovered) error {
 	cmd := &wire.Command{Version: 1, Op: &wire.Command_Recover{Recover: op}}
 	if r.cfg.Audit != nil {
 		cmd.Audit = toWireAuditEntry(*r.cfg.Audit)
+
+		// The entry gets the log time, which never goes back. So a clock that has leapt is left to checkClockLeap.
+		if now := time.Now(); now.Sub(found.LogTime) <= maxClockLeap {
+			cmd.Now = now.UnixNano()
+		}
 	}
 	data, err := proto.Marshal(cmd)
 	if err != nil {

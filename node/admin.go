@@ -79,11 +79,11 @@ func (n *Node) ForecastVotesWithout(name string) (admin.VotesStatus, error) {
 	return health.RefineFaultTolerance(health.SummarizeVoters(members), members, losses, goal), nil
 }
 
-// Remove implements api.Members.
+// Remove implements api.Members. It also takes the name of a node that a failover has removed.
 func (n *Node) Remove(ctx context.Context, name string) error {
 	m, err := n.findMember(name)
 	if err != nil {
-		return err
+		return n.split.DeclareGone(ctx, name)
 	}
 	if len(n.catalog.Members()) == 1 {
 		return oci.ErrDenied.Because("%s is the only member: stop it to end the mesh", m.Name)

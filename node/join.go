@@ -450,8 +450,8 @@ func (n *Node) explainRefusal(ctx context.Context, p gossip.Peer, denial error) 
 
 // checkPeerIsRecovered returns an error if this node is rejoining after a recovery that the peer p missed.
 // Such a peer has the same mesh ID and still lists this node; only its epoch differs. Another epoch with the
-// same number of recoveries is accepted, because a node may abandon its own recovery for another node's. It
-// also checks that the recovery kept this node's changes.
+// same number of recoveries is accepted, because a node may abandon its own recovery for another node's, and
+// so is the other side of a split. It also checks that the recovery kept this node's changes.
 func (n *Node) checkPeerIsRecovered(ctx context.Context, p gossip.Peer) error {
 	state := n.dataDir.CurrentState()
 	if state.Returning == "" {
@@ -461,6 +461,7 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p gossip.Peer) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s does not answer on its peer port: %w", p.Name, err)
+	case state.Rival != 0 && hello.Epoch == state.Rival:
 	case hello.Epoch == state.After || hello.Epoch.Recoveries() < state.After.Recoveries():
 		return fmt.Errorf("%s is of epoch %s of the mesh, from before the recovery", p.Name, hello.Epoch)
 	}

@@ -7,6 +7,7 @@ package node
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
@@ -19,6 +20,13 @@ var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and r
 func (n *Node) isRepairedAtStart(err error) bool {
 	isRetired := errors.Is(err, ErrRemoved) && n.dataDir.CurrentState().IsRetired
 	return errors.Is(err, errRecoveryDue) || errors.Is(err, datadir.ErrFenced) || (isRetired && n.mayRenewIdentity())
+}
+
+// NeedsOperator reports whether every start would end like the Run that has returned err, so that a supervisor should not
+// restart the node. A fenced node that could not compare its log needs none: its next start may rejoin.
+func NeedsOperator(err error) bool {
+	causes := []error{ErrConfig, ErrRemoved, datadir.ErrRejoinNeeded, errNewerChanges}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
 // mayRenewIdentity reports whether this node joins again as a new member once it finds that it was removed.

@@ -171,8 +171,7 @@ type Node struct {
 	strays      *stray.Judge
 	clones      *stray.Clones
 	originals   atomic.Pointer[map[string]string] // the last result of Clones.FindOriginals
-	oldSide     split.Contacts
-	laterEpochs chan trust.Identity // queue of failOnLaterEpoch
+	laterEpochs chan trust.Identity               // queue of failOnLaterEpoch
 
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]

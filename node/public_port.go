@@ -87,7 +87,7 @@ func (n *Node) stopPublicPort(ctx context.Context) {
 		n.front.Detach(ctx)
 
 		// No upload may write to the disk beside the next node.
-		n.pushes.DisconnectOlderThan(-1)
+		n.pushes.EndAll()
 	case n.publicServer != nil:
 		if err := n.publicServer.Shutdown(ctx); err != nil {
 			n.log.Warn("requests still in progress were cancelled", "after", n.shutdownTimeout)

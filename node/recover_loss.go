@@ -7,6 +7,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,6 +19,9 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/split"
 )
+
+// errNewerChanges stops a survivor of flotilla recover whose log is newer than that of the first node.
+var errNewerChanges = errors.New("the recovered mesh lacks changes of this node")
 
 // checkRecoveryKeptChanges compares this node's old Raft log with the log that the mesh was recovered from,
 // as reported in a member's hello, and records the loss that findRecoveryLoss finds.
@@ -74,8 +78,8 @@ func (n *Node) findRecoveryLoss(state datadir.State, hello helloResponse) (*meta
 	case state.MustKeepChanges && !isKnown:
 		return nil, fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
 	case state.MustKeepChanges:
-		return nil, permanentError{fmt.Errorf("%s: to keep them, stop all nodes, replace %s by %s on this node, and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss",
-			cause, dir, aside, n.cfg.Name)}
+		return nil, permanentError{fmt.Errorf("%w: %s: to keep them, stop all nodes, replace %s by %s on this node, and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss",
+			errNewerChanges, cause, dir, aside, n.cfg.Name)}
 	case !isKnown && !n.cfg.Managed:
 		return nil, nil
 	}

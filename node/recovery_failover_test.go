@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 func TestFailoverThereAndBack(t *testing.T) {
@@ -38,6 +39,7 @@ func TestFailoverThereAndBack(t *testing.T) {
 		if err != nil || preview.MayLosePushes || len(preview.Kept) != 2 || len(preview.Removed) != 2 || lostAt.Sub(preview.LastContact).Abs() > 5*time.Second {
 			t.Fatalf("the preview after the loss at %s is %+v, %v; want 2 kept, 2 removed, that time, and no lost push", lostAt, preview, err)
 		}
+		askedAt := time.Now()
 		var commands sync.WaitGroup
 		for _, i := range b {
 			commands.Go(func() {
@@ -59,15 +61,18 @@ func TestFailoverThereAndBack(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		m.expectRecoveries(1, b...)
-		if trail := m.readAuditTrail(b[1], "?operation=startFailover"); len(trail.Entries) != 1 || trail.Entries[0].Parameters["removed"] != "n0,n1" {
-			t.Errorf("the audit trail has %+v, want one failover that has removed n0,n1", trail.Entries)
+		trail := m.readAuditTrail(b[1], "?operation=startFailover")
+		if len(trail.Entries) != 1 || trail.Entries[0].Parameters["removed"] != "n0,n1" || !trail.Entries[0].Time.After(askedAt) {
+			t.Errorf("the audit trail has %+v, want one failover after %s that has removed n0,n1", trail.Entries, askedAt)
 		}
+		m.awaitWarningCode(b[1], health.RemovedNodes, "n0 and n1 were removed")
 
 		t.Log("the old machines only start, also the founder without --join")
 		for _, i := range a {
 			m.run(i)
 		}
 		m.awaitHealthy(0, 1, 2, 3)
+		m.awaitRemovedNodes(nil, 0, 1, 2, 3)
 		m.awaitLeaderIn("a", b[0])
 		m.expectRecoveries(1, 0, 1, 2, 3)
 		m.pull(0, "app", "after", after)

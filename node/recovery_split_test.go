@@ -45,8 +45,8 @@ func TestCutOffZoneReturnsWithChanges(t *testing.T) {
 
 				for _, i := range a {
 					err := m.awaitExit(i)
-					if !errors.Is(err, datadir.ErrFenced) {
-						t.Fatalf("node %d has ended with %v, want the fence", i, err)
+					if !errors.Is(err, datadir.ErrFenced) || !NeedsOperator(err) {
+						t.Fatalf("node %d has ended with %v, want the fence, and no restart", i, err)
 					}
 					expectTexts(t, "its error", err.Error(), "addBlock by operator", "push of app:in-a", "push of app:in-b", "--rejoin --accept-loss")
 				}
@@ -142,7 +142,7 @@ func TestZoneGetsPowerBeforeItsLink(t *testing.T) {
 	})
 }
 
-// A node of version 0.9.0 exits at the fence without a word. One that is not restarted stands in for it.
+// The node loses its link again before it can compare its log.
 func TestOldSideExitsWithoutComparing(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
@@ -155,11 +155,16 @@ func TestOldSideExitsWithoutComparing(t *testing.T) {
 		// The survivor must not find the node by itself.
 		m.cfgs[a].PeerListen = m.host + ":0"
 		_ = m.ended("the fence", m.startAndWait(m.cfgs[a]))
-		time.Sleep(time.Minute)
-		m.awaitWarningCode(b, health.RecoveryLoss, "n0", "without comparing")
-		if s := m.nodes[b].Status(t.Context()); isHealthyButForPastLoss(s) {
-			t.Error("the health is ok beside a log that was not compared, want a problem")
+		m.cutOff(a)
+		m.run(a)
+		if err := m.awaitExit(a); !errors.Is(err, datadir.ErrFenced) || NeedsOperator(err) {
+			t.Errorf("without its link, the node ends with %v, want the fence, and a restart", err)
 		}
+		m.awaitWarningCode(b, health.RemovedNodes, "n0 was removed by a failover")
+
+		m.reconnect(a)
+		m.run(a)
+		m.awaitRemovedNodes(nil, b)
 	})
 }
 
@@ -203,8 +208,18 @@ func TestTwoZonesFailOver(t *testing.T) {
 		m.cutOff(a)
 		m.awaitNoLeader(a, b)
 		inA, inB := newImage(1000), newImage(1001)
-		m.failOver(a, "a")
-		m.failOver(b, "b")
+		m.await("the advice", func() error {
+			if s := m.nodes[b].Status(t.Context()); !strings.Contains(s.Health, "probably cut off") {
+				return fmt.Errorf("the health is %q", s.Health)
+			}
+			return nil
+		})
+		if notes := strings.Join(m.nodes[b].Status(t.Context()).Notes, "\n"); strings.Contains(notes, "flotilla failover") {
+			t.Errorf("a zone that sees no other has the notes %q, want no command", notes)
+		}
+		m.expectRefusal(b, "b", nil, "zone b is probably cut off", "--without n0,n2")
+		m.failOver(a, "a", "n1", "n2")
+		m.failOver(b, "b", "n0", "n2")
 		m.push(a, "app", "in-a", inA)
 		m.push(b, "app", "in-b", inB)
 
@@ -233,17 +248,33 @@ func TestTwoZonesFailOver(t *testing.T) {
 // The operator of zone a takes zone b for lost, and removes its node. No connection then fences zone a.
 func TestZonesHaveRemovedEachOther(t *testing.T) {
 	t.Parallel()
-	simnet.RunSimulated(t, func(t *testing.T) {
-		const a, b = 0, 1
-		m := newZonedMesh(t, "ab")
-		m.cutOff(a)
-		m.awaitNoLeader(b)
-		m.failOver(b, "b")
-		m.await("the removal", func() error { return m.operatorAt(a).RemoveMember(t.Context(), "n1") })
-		m.push(a, "app", "in-a", newImage(1000))
+	const a, b = 0, 1
+	for name, row := range map[string]struct{ kept, givesWay int }{"a is kept": {a, b}, "b is kept": {b, a}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				m := newZonedMesh(t, "ab")
+				m.cutOff(a)
+				m.awaitNoLeader(b)
+				m.failOver(b, "b")
+				m.await("the removal", func() error { return m.operatorAt(a).RemoveMember(t.Context(), "n1") })
+				images := []image{newImage(1000), newImage(1001)}
+				for i, img := range images {
+					m.push(i, "app", "v1", img)
+				}
 
-		m.reconnect(a)
-		m.awaitWarningCode(b, health.RecoveryLoss, "1 change of images")
-		m.awaitWarningCode(a, health.RecoveryLoss, "split in two")
-	})
+				m.reconnect(a)
+				for _, i := range []int{a, b} {
+					m.awaitWarningCode(i, health.RecoveryLoss, "split in two", "1 change of images")
+				}
+
+				m.processes[row.givesWay].stop()
+				_ = m.awaitExit(row.givesWay)
+				m.rejoin(row.givesWay)
+				m.awaitHealthy(a, b)
+				m.awaitRemovedNodes(nil, a, b)
+				m.pull(row.givesWay, "app", "v1", images[row.kept])
+			})
+		})
+	}
 }

@@ -54,6 +54,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Applied: raft.Applied,
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
+	s.RemovedNodes, _ = n.split.ListRemovedNodes() // warnOfRemovedNodes reports an error
 	linkWarnings, refusal := n.addLinksAndFaultTolerance(&s, snapshot)
 	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk = n.describeDisk()

@@ -44,7 +44,6 @@ func (n *Node) openTrust() error {
 		return err
 	}
 	n.trust.OutlivedBy = n.queueLaterEpoch
-	n.trust.OnEarlierEpoch = n.oldSide.NoteConnection
 	n.trust.Left = n.markForProbe
 	n.prober.Network = n.cfg.Network
 	if n.prober.Trust, err = trust.New(secrets, n.id(), n.dataDir.Key); err != nil {

@@ -5,13 +5,17 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -24,13 +28,30 @@ func (n *Node) failoverFeature() feature {
 		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "fail over on command", interval: timing.failoverInterval, run: n.failover.CheckCommand},
-			{name: "look for the other side of a recovery", interval: timing.rejoinInterval, run: n.split.SearchRemovedMembers},
+			{name: "record removed nodes", interval: timing.rejoinInterval, run: n.split.RecordRemovedNodes},
+			{name: "look for removed nodes", interval: timing.rejoinInterval, leaderOnly: true, run: n.split.SearchRemovedNodes},
 		},
+		warnings: []health.Source{health.FromStatus(health.RemovedNodes, n.warnOfRemovedNodes).CriticalIf(hasRemovedNodeAnswered)},
 	}
 	if n.cfg.Managed { // other nodes do not act on --recover, and only report their logs
 		f.jobs = append(f.jobs, job{name: "recover on request", interval: timing.failoverInterval, run: n.failover.Check})
 	}
 	return f
+}
+
+// warnOfRemovedNodes also warns if their list cannot be read.
+func (n *Node) warnOfRemovedNodes(s admin.Status) []string {
+	if len(s.RemovedNodes) > 0 {
+		return []string{s.DescribeRemovedNodes()}
+	}
+	if _, err := n.split.ListRemovedNodes(); err != nil {
+		return []string{"it is unknown whether nodes that a failover has removed may still run: " + err.Error()}
+	}
+	return nil
+}
+
+func hasRemovedNodeAnswered(s admin.Status) bool {
+	return slices.ContainsFunc(s.RemovedNodes, func(n admin.RemovedNode) bool { return n.HasOtherSecret })
 }
 
 func (n *Node) openFailover(records *failover.Records) *failover.Service {
@@ -60,13 +81,12 @@ func (n *Node) openFailover(records *failover.Records) *failover.Service {
 
 func (n *Node) openSplit() *split.Service {
 	return &split.Service{
-		ID:       n.id(),
 		Name:     n.cfg.Name,
 		Dir:      n.dataDir,
 		Catalog:  n.catalog,
 		Caller:   n.prober,
-		Contacts: &n.oldSide,
-		ProbeAddress: func(ctx context.Context, removed failover.Node) {
+		Settings: api.Settings(n.catalog),
+		ProbeAddress: func(ctx context.Context, removed admin.RemovedNode) {
 			n.probeMemberAddress(ctx, metadata.Member{ID: removed.ID, Name: removed.Name, Address: removed.Address})
 		},
 		Log: n.log,

@@ -50,6 +50,9 @@ type BucketStatus struct {
 	HasUncheckedLoss bool `json:"uncheckedLoss,omitempty"`
 	// HasUncheckedExpiry means that a node has seen an announced expiry which no save has confirmed.
 	HasUncheckedExpiry bool `json:"uncheckedExpiry,omitempty"`
+	// IsUnsavedSinceFailover means that the mesh was recovered, and has not saved since. The saver of the old side may
+	// still prune, so no saved blob counts as a copy.
+	IsUnsavedSinceFailover bool `json:"unsavedSinceFailover,omitempty"`
 	// Rules has the result of the last check of the lifecycle rules.
 	Rules BucketRules `json:"lifecycleRules,omitzero"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".

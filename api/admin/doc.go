@@ -6,6 +6,7 @@
 //	status_verdict.go  how warnings decide the health
 //	links.go      broken links, and the losses that pushes survive
 //	outage.go     members that are down, explained as one cause
+//	removed_nodes.go  the nodes that a failover has removed
 //	traffic.go    traffic between zones
 //	storage.go    garbage collection, restore and the state hash
 //	diagnostics.go  the probe of proxies, and the archive for a bug report

@@ -13,7 +13,7 @@ const (
 // refused if they no longer hold.
 type FailoverRequest struct {
 	Zone    string   `json:"zone"`              // the zone that takes over
-	Without []string `json:"without,omitempty"` // names of lost nodes in zones that survive
+	Without []string `json:"without,omitempty"` // names of lost nodes in zones that survive, or in several lost zones
 	Epoch   string   `json:"epoch"`
 	Keep    []string `json:"keep"` // the IDs of Failover.Kept
 }

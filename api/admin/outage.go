@@ -11,6 +11,7 @@ import (
 // case, and have no full stop.
 type Outage struct {
 	IsQuorumLost bool
+	IsCutOff     bool     // the quorum is lost, but the members that are down probably have one; see FindCutOff
 	Cause        string   // such as "zone b is down"
 	Detail       string   // the figures behind Cause, such as "2 of 4 members are down"
 	Effects      []string // the warnings that follow from Cause, without those that only repeat it
@@ -54,8 +55,7 @@ func (s Status) FindOutage() (outage Outage, isFound bool) {
 	var down, downVoters []string
 	voters := 0
 	for _, m := range s.Members {
-		isVoter := m.Role == "leader" || m.Role == "voter"
-		if isVoter {
+		if m.isVoter() {
 			voters++
 		}
 		if m.State == "up" {
@@ -63,7 +63,7 @@ func (s Status) FindOutage() (outage Outage, isFound bool) {
 		}
 
 		down = append(down, m.Name)
-		if isVoter {
+		if m.isVoter() {
 			downVoters = append(downVoters, m.Name)
 		}
 	}
@@ -84,7 +84,14 @@ func (s Status) FindOutage() (outage Outage, isFound bool) {
 			Restart:      OutageStep{Text: "start or reconnect " + describeChoice(quorum-votersUp, downVoters)},
 			GiveUp:       OutageStep{Text: "if the voters that are down are lost permanently, fail over as flotilla recover --help describes"},
 		}
-		if len(lostZones) > 0 && areOthersUp && s.isZoneUp(s.Node.Zone) {
+		switch {
+		case !s.isZoneUp(s.Node.Zone):
+		case len(FindCutOff(s.Members)) > 0:
+			outage.IsCutOff = true
+			outage.Cause = "quorum lost: this zone is read-only"
+			outage.Restart = OutageStep{Text: "this zone is probably cut off, and the others go on without it: restore its link"}
+			outage.GiveUp = OutageStep{Text: "only if " + nameZones(lostZones) + " are really lost, see docs/guides/operate/failover.md"}
+		case len(lostZones) > 0 && areOthersUp:
 			outage.GiveUp = describeZoneFailover(lostZones, s.Node.Zone)
 		}
 	} else {
@@ -106,6 +113,35 @@ func (s Status) FindOutage() (outage Outage, isFound bool) {
 	}
 	return outage, true
 }
+
+// FindCutOff returns the sorted names of the members of the zones that are down, if it is likelier that the other members
+// are cut off from them: two or more whole zones are down, and the members that are down have a quorum. It reads only the
+// Name, Zone, Role and State of members.
+func FindCutOff(members []MemberStatus) (names []string) {
+	lostZones, _ := Status{Members: members}.findLostZones()
+	voters, votersDown := 0, 0
+	for _, m := range members {
+		if slices.Contains(lostZones, m.Zone) {
+			names = append(names, m.Name)
+		}
+		if !m.isVoter() {
+			continue
+		}
+
+		voters++
+		if m.State != "up" {
+			votersDown++
+		}
+	}
+
+	if len(lostZones) < 2 || 2*votersDown <= voters {
+		return nil
+	}
+	slices.Sort(names)
+	return names
+}
+
+func (m MemberStatus) isVoter() bool { return m.Role == "leader" || m.Role == "voter" }
 
 // Covers reports whether the texts of o already tell what w says, so that a display of o can omit w.
 func (o Outage) Covers(w Warning) bool {

@@ -32,6 +32,7 @@ func newOutageStatus(members string) (s Status) {
 
 func TestLostQuorumAdvisesFailoverOnlyAfterTheLossOfWholeZones(t *testing.T) {
 	const offline = "; if the voters that are down are lost permanently, fail over as flotilla recover --help describes"
+	const cutOff = "this zone is probably cut off, and the others go on without it: restore its link; "
 	for _, c := range []struct{ name, members, detail, nextStep string }{
 		{
 			"one of two zones", "b1:voter b2 a1:voter,down a2:voter,down", "1 of 3 voters is up, and 2 are needed",
@@ -39,7 +40,15 @@ func TestLostQuorumAdvisesFailoverOnlyAfterTheLossOfWholeZones(t *testing.T) {
 		},
 		{
 			"two of three zones", "c1:voter a1:voter,down b1:voter,down", "1 of 3 voters is up, and 2 are needed",
-			"start or reconnect a1 or b1; if zones a and b are lost, make sure that they are switched off, then run flotilla failover --to c",
+			cutOff + "only if zones a and b are really lost, see docs/guides/operate/failover.md",
+		},
+		{
+			"a zone, the witness and a neighbour", "b1:voter b2:voter,down a1:voter,down a2:voter,down w1:voter,down",
+			"1 of 5 voters is up, and 3 are needed", cutOff + "only if zones a and w are really lost, see docs/guides/operate/failover.md",
+		},
+		{
+			"two zones without a quorum", "c1:voter a1:voter,down b1:down", "1 of 2 voters is up, and 2 are needed",
+			"start or reconnect a1; if zones a and b are lost, make sure that they are switched off, then run flotilla failover --to c",
 		},
 		{
 			"two zones survive", "c1 b1 a1:voter,down a2:voter,down a3:voter,down", "0 of 3 voters are up, and 2 are needed",

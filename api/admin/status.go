@@ -24,6 +24,8 @@ type Status struct {
 	Votes   VotesStatus    `json:"votes"`
 	Zones   []ZoneTraffic  `json:"zones,omitempty"`
 	Members []MemberStatus `json:"members"`
+	// RemovedNodes lists the nodes that a failover has removed, until each has rejoined or is removed by an operator too.
+	RemovedNodes []RemovedNode `json:"removedNodes,omitempty"`
 	// Warnings has the Notes in a form for programs, in the same order. It also has the problem of the
 	// responding node that Notes omits because Health states it.
 	Warnings []Warning `json:"warnings,omitempty"`

@@ -102,6 +102,7 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 		return nil, src.Reject(Problem{s.field, fmt.Sprintf("%d entries, but at most %d are allowed in one step", len(values), limit)})
 	}
 	wanted := map[string]listItem[T]{}
+	var order []string // the keys of wanted, as the document lists them
 	for i, value := range values {
 		if err := ctx.Err(); err != nil { // Normalize may compare a password with its hash
 			return nil, err
@@ -113,6 +114,8 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 		id, line := s.kind.Describe(value)
 		if earlier, ok := wanted[id]; ok {
 			p.Warnf("%s repeats %s and replaces it", path, earlier.path)
+		} else {
+			order = append(order, id)
 		}
 		wanted[id] = listItem[T]{value, line, path}
 	}
@@ -123,7 +126,9 @@ func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, 
 			}
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(wanted)) {
+
+	// In the order of the document, so that a limit refuses the first entry beyond it.
+	for _, id := range order {
 		if item := wanted[id]; item.line != stored[id].line {
 			if err := s.kind.Put(ctx, p, item.value); err != nil {
 				return nil, src.Locate(item.path, err)

@@ -214,3 +214,11 @@ func TestRevisionOfLinesStaysAsReleased(t *testing.T) {
 		t.Errorf("the revision of the lines a and b is %s, want %s", got, want)
 	}
 }
+
+func TestLimitNamesTheFirstEntryBeyondIt(t *testing.T) {
+	text := "hooks: [{name: u}, {name: v}, {name: w}, {name: x}, {name: y}, {name: b}, {name: z}]"
+	_, _, err := newHookDocument(newStore()).Apply(t.Context(), []byte(text), settings.ApplyOptions{})
+	if err == nil || !strings.Contains(err.Error(), "hooks[5]") {
+		t.Errorf("seven hooks with a limit of five give %v, want a refusal of hooks[5]", err)
+	}
+}

@@ -120,22 +120,3 @@ func TestConnectionIsTrackedWhileItsPeerIsAMember(t *testing.T) {
 		t.Errorf("after the metadata has replaced a provisional key, its member has %d connections, want 1", got)
 	}
 }
-
-func TestOnlyAnEarlierEpochIsReportedAsSuch(t *testing.T) {
-	const second, sibling, third = 1<<32 | 5, 1<<32 | 3, 2 << 32
-	secret, mesh := make([]byte, minSecretBytes), NewID()
-	here := stranger(t, secret, NewID(), metadata.Cluster{ID: mesh, Epoch: second})
-	for epoch, isEarlier := range map[metadata.Epoch]bool{1: true, sibling: false, third: false} {
-		there := stranger(t, secret, NewID(), metadata.Cluster{ID: mesh, Epoch: epoch})
-		reported := ""
-		here.OnEarlierEpoch = func(id string) { reported = id }
-		if _, err := here.verifyPeerCert(parseOwnCertificate(t, there)); err == nil || (reported == there.ID()) != isEarlier {
-			t.Errorf("a node of epoch %s: %v, and %q is reported; want a refusal, and a report: %v", epoch, err, reported, isEarlier)
-		}
-
-		here.OnEarlierEpoch = nil
-		if _, err := here.verifyPeerCert(parseOwnCertificate(t, there)); err == nil {
-			t.Errorf("a node of epoch %s is accepted without a listener, want a refusal", epoch)
-		}
-	}
-}

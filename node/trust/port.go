@@ -118,9 +118,7 @@ func (p *Port) adjustHandshakeCount(host string, n int) bool {
 // learned of a join.
 func (p *Port) logRejected(from net.Addr, reason error) {
 	level := slog.LevelDebug
-	var alert *net.OpError // crypto/tls does not export the type of received alerts
-	declined := errors.As(reason, &alert) && alert.Op == "remote error" && alert.Err.Error() == "tls: bad certificate"
-	if !declined && !errors.Is(reason, io.EOF) && !errors.Is(reason, syscall.ECONNRESET) && p.logLimit.Allow("refused") {
+	if !isCertificateRefused(reason) && !errors.Is(reason, io.EOF) && !errors.Is(reason, syscall.ECONNRESET) && p.logLimit.Allow("refused") {
 		level = slog.LevelWarn
 	}
 	p.log.Log(context.Background(), level, "connection of a node refused", "from", from.String(), "reason", reason.Error())

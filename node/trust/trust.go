@@ -68,10 +68,6 @@ type Trust struct {
 	// OutlivedBy is like Outlived, but also names the member.
 	OutlivedBy func(member Identity)
 
-	// OnEarlierEpoch, if set, is called when the node id is rejected because it is of an earlier epoch. It must return
-	// quickly, and not call Trust. Set it before the first connection.
-	OnEarlierEpoch func(id string)
-
 	id   string
 	key  ed25519.PrivateKey
 	keys []derivedKeys // one per secret; the first signs our certificate, and all are accepted from peers
@@ -236,6 +232,18 @@ var (
 	ErrOwnAddress    = errors.New("this node itself answers at this address")
 )
 
+// IsSecretRefused reports whether a request has failed because the other node lacks this one's secret, or the reverse. The
+// request must be of a Trust that has entered no mesh, because the other node gives no reason.
+func IsSecretRefused(err error) bool {
+	return errors.Is(err, errNotOurSecret) || isCertificateRefused(err)
+}
+
+// isCertificateRefused reports whether err is the alert with which the other node has rejected this one.
+func isCertificateRefused(err error) bool {
+	alert, isAlert := errors.AsType[*net.OpError](err) // crypto/tls does not export the type of received alerts
+	return isAlert && alert.Op == "remote error" && alert.Err.Error() == "tls: bad certificate"
+}
+
 // laterEpochError rejects a certificate that has a member's key and a later epoch than this node's.
 type laterEpochError struct{ member Identity }
 
@@ -285,9 +293,6 @@ func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
 		if peer.Epoch != t.cluster.Epoch {
 			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch {
 				return Identity{}, laterEpochError{peer}
-			}
-			if t.OnEarlierEpoch != nil && peer.Epoch.Recoveries() < t.cluster.Epoch.Recoveries() {
-				t.OnEarlierEpoch(peer.ID)
 			}
 			return Identity{}, errOtherEpoch
 		}

@@ -17,6 +17,7 @@ func isBookkeeping(key string) bool {
 	return hasAnyPrefix(key,
 		"auth/roster", "auth/trust/keys/", "session/", "account-use/", "account-author/", "account-removed/",
 		"apply/", "apply-unreadable/", "block-clock/", "retention-progress/", "running/", "running-days/", "~", "!survive-default",
+		"!removed-nodes",
 		"synced/", "followed/", "upstream-private/", "upstream-deleted/", "edge-usage/", "edge-cost/", "edge-ledger/", "site-pin-versions/",
 		"summary/", "sent/", "run/", "removed/", // site records
 	)

@@ -62,8 +62,11 @@ func (f fault) merge(newer fault) fault {
 // findings is what the metadata holds against the bucket.
 type findings struct {
 	faults map[digest.Digest]fault
-	// obstacle says why no disk may rely on any object, or is "".
+	// obstacle is a fault that concerns all objects, or "".
 	obstacle string
+	// isUnsavedSinceFailover means that the bucket has no snapshot of this epoch. Only such a snapshot keeps the saver of an
+	// earlier epoch from pruning what this mesh needs.
+	isUnsavedSinceFailover bool
 	// areMarksComplete means that no blob depends on an object without a mark, as those of 0.8.0 may.
 	areMarksComplete bool
 
@@ -71,6 +74,14 @@ type findings struct {
 	harmlessRules []string // see admin.BucketSaveStep
 
 	hasUncheckedLoss, hasUncheckedExpiry bool // see admin.BucketStatus
+}
+
+// isReliable reports whether an object may count as a copy. Reads do not depend on it.
+func (f *findings) isReliable() bool { return f.obstacle == "" && !f.isUnsavedSinceFailover }
+
+// awaitsSave reports whether the next save may make the bucket reliable.
+func (f *findings) awaitsSave() bool {
+	return f.hasUncheckedExpiry || (f.isUnsavedSinceFailover && f.obstacle == "")
 }
 
 // lastFindings may lag by one round of Run. It suits the questions that a pass asks for each blob.
@@ -119,6 +130,8 @@ func (s *Service) readFindings() (*findings, error) {
 		rules:            record.Lifecycle.Rules,
 		harmlessRules:    record.HarmlessRules,
 		hasUncheckedLoss: record.Loss != "",
+
+		isUnsavedSinceFailover: record.SavedIn != 0 && record.SavedIn != s.cfg.Catalog.Cluster().Epoch,
 	}
 	lifecycle := record.Lifecycle
 	for d, text := range encoded {
@@ -171,7 +184,7 @@ func (s *Service) announceFindings(before, after *findings) {
 	}
 
 	switch {
-	case before.obstacle != after.obstacle:
+	case before.obstacle != after.obstacle, before.isReliable() != after.isReliable():
 		s.cfg.RecountBlobs(nil)
 	case len(changed) > 0:
 		s.cfg.RecountBlobs(changed)

@@ -51,7 +51,7 @@ func (s *Service) probeDirectly(ctx context.Context, d digest.Digest) bool {
 		s.noteFailure(ctx, t, d, newFault(err, checkLastByte, 0))
 		return false
 	}
-	return found.obstacle == ""
+	return found.isReliable()
 }
 
 // RefreshReadable probes the saved blobs among ds, so that IsReadable knows of their faults.

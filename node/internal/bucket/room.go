@@ -77,7 +77,7 @@ func (s *Service) Poll(ctx context.Context, state admin.BucketSaverState) (admin
 		s.room.failingPoll.record()
 	}
 	status, err := s.describeLocally(ctx)
-	status.IsSaveDue = status.ReplaceableBlobs > 0
+	status.IsSaveDue = s.isSaveDue(status, nil)
 	if err != nil || len(status.Zones) == 0 || status.UnsavedBlobs == 0 {
 		return status, err
 	}
@@ -90,8 +90,8 @@ func (s *Service) Poll(ctx context.Context, state admin.BucketSaverState) (admin
 	return status, err
 }
 
-// isSaveDue reports whether a disk or a faulty object needs a save. It assumes that each owner holds all unsaved blobs,
-// which errs on the early side.
+// isSaveDue reports whether a disk, a faulty object or a failover needs a save. It assumes that each owner holds all
+// unsaved blobs, which errs on the early side.
 func (s *Service) isSaveDue(status admin.BucketStatus, answers []memberAnswer) bool {
 	hasWaiters := s.room.waiters.Load() > 0 || s.room.remoteWaiter.isWithin(waiterTTL)
 	lacksRoom := slices.ContainsFunc(answers, func(a memberAnswer) bool {
@@ -99,7 +99,7 @@ func (s *Service) isSaveDue(status admin.BucketStatus, answers []memberAnswer) b
 		return isRelievedOwner && a.Value.Room <= dueRoomFactor*status.UnsavedBytes
 	})
 	needsRoom := hasWaiters || lacksRoom
-	return status.ReplaceableBlobs > 0 || (status.UnsavedBlobs > 0 && needsRoom)
+	return status.ReplaceableBlobs > 0 || status.IsUnsavedSinceFailover || (status.UnsavedBlobs > 0 && needsRoom)
 }
 
 // lookUpSavers asks the members for the savers that poll them, and tells them of this node's waiters.
@@ -220,13 +220,12 @@ const slowSaveObstacle = "no save into its bucket has made room in time: check t
 func (s *Service) findObstacle(ctx context.Context, t *target) string {
 	savers := s.lookUpSavers(ctx)
 	hasReadySaver := slices.Contains(savers, admin.BucketSaverReady)
-	// The saver is about to read the rule behind an announced expiry, and may find it harmless.
-	awaitsVerdict := hasReadySaver && s.lastFindings(t).hasUncheckedExpiry
+	awaitsSave := hasReadySaver && s.lastFindings(t).awaitsSave()
 
 	switch marker := s.lastMarker(ctx, t).State; {
 	case marker != markerOwn && marker != markerAbsent: // the first save writes the marker
 		return "its bucket is unavailable: check flotilla bucket status"
-	case !s.relievesDisks(t) && !awaitsVerdict:
+	case !s.relievesDisks(t) && !awaitsSave:
 		return "its bucket would not keep the blobs: check flotilla bucket status"
 	case hasReadySaver:
 		return ""
@@ -238,7 +237,7 @@ func (s *Service) findObstacle(ctx context.Context, t *target) string {
 
 // expectsRoom reports whether any copies are about to become evictable.
 func (s *Service) expectsRoom(ctx context.Context, t *target) bool {
-	if s.lastFindings(t).hasUncheckedExpiry {
+	if s.lastFindings(t).awaitsSave() {
 		return true
 	}
 

@@ -54,6 +54,10 @@ type saveRecord struct {
 	MovedAfter string `json:"movedAfter,omitempty"`
 	// ExclusiveAt is the time of the last step of an exclusive save that has not ended.
 	ExclusiveAt time.Time `json:"exclusiveAt,omitzero"`
+	// BeganIn is the epoch in which the last save began, and SavedIn that of the last complete one. A save that began before
+	// a failover does not count after it, because the old side knows its snapshot. Version 0.10.0 stores neither.
+	BeganIn metadata.Epoch `json:"beganIn,omitempty"`
+	SavedIn metadata.Epoch `json:"savedIn,omitempty"`
 }
 
 // lossState says how far the mesh has followed up the loss of an object. One loss is rarely alone, as when the bucket's
@@ -187,6 +191,8 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	if result.Loss == lossFound {
 		result.Loss = lossChecking
 	}
+	result.BeganIn = s.cfg.Catalog.Cluster().Epoch
+	result.SavedIn = cmp.Or(result.SavedIn, result.BeganIn) // a first save marks blobs before it is complete
 
 	step := metadata.BucketSave{ID: save.ID, BeginsIn: metadata.BucketSettingPrefix + t.settingID}
 	unknown := subtractNames(start.Snapshots, known)
@@ -211,7 +217,7 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	save.PrunedAt = result.PrunedAt
 	save.LifecycleRule = result.Lifecycle.Rule
 	save.HarmlessRules = strings.Join(result.HarmlessRules, "\n")
-	save.PruningHeld = explainHeldPruning(result.BucketSaveResult, answers)
+	save.PruningHeld = s.explainHeldPruning(result.BucketSaveResult, answers)
 	return save, nil
 }
 
@@ -326,6 +332,7 @@ func (r *saveRecord) noteLifecycle(found admin.BucketLifecycle, place string) {
 func (r *saveRecord) noteEnd(end admin.BucketSaveEnd) {
 	if !end.SavedAt.IsZero() {
 		r.SavedAt = end.SavedAt
+		r.SavedIn = r.BeganIn
 	}
 	if end.IsPruned {
 		r.PrunedAt = time.Now().UTC()
@@ -420,7 +427,7 @@ func subtractNames(names, others []string) []string {
 }
 
 // explainHeldPruning says why the bucket may have images that the metadata lacks, or returns "".
-func explainHeldPruning(result admin.BucketSaveResult, answers []memberAnswer) string {
+func (s *Service) explainHeldPruning(result admin.BucketSaveResult, answers []memberAnswer) string {
 	if result.UnknownSnapshots > 0 {
 		return fmt.Sprintf("it has %s that this mesh has not made, as after a clone, a recovery or the take-over of a backup: "+
 			"stop any other copy of the mesh, restore what you need with flotilla restore --repo NAME URL, and then run flotilla bucket save --adopt-snapshots",
@@ -430,6 +437,16 @@ func explainHeldPruning(result admin.BucketSaveResult, answers []memberAnswer) s
 		if a.Value.MayLackReferences {
 			return a.Member.Name + " has lost metadata, and the tags of saved blobs may still return"
 		}
+	}
+
+	var silentZones []string
+	for _, m := range s.cfg.Catalog.Members() {
+		if !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.Member.Zone == m.Zone }) {
+			silentZones = append(silentZones, m.Zone)
+		}
+	}
+	if len(silentZones) > 0 {
+		return "zone " + slices.Min(silentZones) + " does not answer, and may have taken over with the same bucket"
 	}
 	return ""
 }

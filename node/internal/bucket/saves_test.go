@@ -34,6 +34,23 @@ func TestPruningWaits(t *testing.T) {
 			t.Errorf("got %q", held)
 		}
 	})
+	runSaved(t, "for a silent zone", func(t *testing.T, f *fixture) {
+		f.addMember("far", nil)
+		if held := f.begin("s2").PruningHeld; !strings.Contains(held, "zone far does not answer") {
+			t.Errorf("beside a silent zone, pruning is held by %q, want that zone", held)
+		}
+
+		f.otherReport = new(memberReport)
+		if held := f.begin("s3").PruningHeld; held != "" {
+			t.Errorf("once the zone answers, pruning is held by %q, want nothing", held)
+		}
+	})
+	runSaved(t, "but not for a silent member", func(t *testing.T, f *fixture) {
+		f.addMember(f.catalog.Members()[0].Zone, nil)
+		if held := f.begin("s2").PruningHeld; held != "" {
+			t.Errorf("beside a silent member of this zone, pruning is held by %q, want nothing", held)
+		}
+	})
 }
 
 func TestStepsOfASave(t *testing.T) {
@@ -111,5 +128,43 @@ func TestStatusNamesASaverThatCannotBegin(t *testing.T) {
 				t.Errorf("after the poll of a %s saver, the failure is %q", state, failure)
 			}
 		}
+	})
+}
+
+func TestBucketIsReliableOnlyAfterASaveOfThisEpoch(t *testing.T) {
+	runSaved(t, "after a failover", func(t *testing.T, f *fixture) {
+		expectReliable := func(when string, want bool) {
+			t.Helper()
+			status := f.readStatus()
+			polled, err := f.Poll(t.Context(), admin.BucketSaverReady)
+			f.must(err)
+			if f.confirmLayer() != want || (f.RelievedZones(f.layer) != nil) != want || status.IsUnsavedSinceFailover == want {
+				t.Errorf("%s: the status is %+v; want the object to count as a copy: %t", when, status, want)
+			}
+			if polled.IsSaveDue == want || !f.IsReadable(t.Context(), f.layer) || status.IsFailing() {
+				t.Errorf("%s: a saver gets %+v; want a readable bucket, and a save to be due: %t", when, polled, !want)
+			}
+		}
+		endSave := func(id string, end admin.BucketSaveEnd) {
+			f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: id, End: &end}))
+		}
+
+		f.must(f.interruptSave(t.Context(), f.current(), func(r *saveRecord) { *r = saveRecord{} }))
+		expectReliable("with the record of version 0.10.0", true)
+
+		other := f.catalog.Cluster().Epoch.Next()
+		f.must(f.interruptSave(t.Context(), f.current(), func(r *saveRecord) { *r = saveRecord{BeganIn: other, SavedIn: other} }))
+		expectReliable("with the record of another epoch", false)
+
+		running, err := f.catalog.BucketSaveID()
+		f.must(err)
+		endSave(running, admin.BucketSaveEnd{SavedAt: time.Now()})
+		expectReliable("after a save that began in that epoch", false)
+
+		endSave(f.begin("s2", "s1").ID, admin.BucketSaveEnd{Failure: "refused"})
+		expectReliable("after a failed save", false)
+
+		endSave(f.begin("s3", "s1").ID, admin.BucketSaveEnd{SavedAt: time.Now()})
+		expectReliable("after a save", true)
 	})
 }

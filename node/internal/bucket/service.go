@@ -216,7 +216,7 @@ func (s *Service) RelievedZones(d digest.Digest) []string {
 
 // relievesDisks reports whether saved blobs may leave any disk.
 func (s *Service) relievesDisks(t *target) bool {
-	return len(t.Zones) > 0 && s.lastFindings(t).obstacle == ""
+	return len(t.Zones) > 0 && s.lastFindings(t).isReliable()
 }
 
 // ServesZone implements mesh.Bucket.

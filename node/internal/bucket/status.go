@@ -36,7 +36,7 @@ func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
 		status.Failure = "it could not begin; see the output of flotilla bucket save --watch"
 	}
 	status.Faults = listFaults(answers, status.SavedBlobs > 0)
-	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
+	status.PruningHeld = s.explainHeldPruning(status.BucketSaveResult, answers)
 	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
 	if status.LostBlobs > 0 {
 		status.Problems = append(status.Problems, admin.Pluralize(status.LostBlobs, "blob is", "blobs are")+
@@ -68,6 +68,7 @@ func (s *Service) describeLocally(ctx context.Context) (admin.BucketStatus, erro
 	status.Rules = found.rules
 	status.HasUncheckedLoss = found.hasUncheckedLoss
 	status.HasUncheckedExpiry = found.hasUncheckedExpiry
+	status.IsUnsavedSinceFailover = found.isUnsavedSinceFailover
 
 	_, record, err := s.readSaves()
 	status.BucketSaveResult = record.BucketSaveResult
@@ -133,7 +134,7 @@ func DescribeFaults(status admin.BucketStatus) (lines []string) {
 	return lines
 }
 
-// DescribeSaveProblems returns a sentence for saves that fail or have stopped, and one for pruning that is held.
+// DescribeSaveProblems returns a sentence for saves that fail or have stopped, for a failover, and for held pruning.
 func DescribeSaveProblems(status admin.BucketStatus, now time.Time) (lines []string) {
 	interval := cmp.Or(time.Duration(status.IntervalSeconds)*time.Second, defaultSaveInterval)
 	switch {
@@ -147,6 +148,10 @@ func DescribeSaveProblems(status admin.BucketStatus, now time.Time) (lines []str
 	case now.Sub(status.SavedAt).Abs() > maxMissedSaves*interval: // a wrong clock must not hide that
 		lines = append(lines, fmt.Sprintf("nothing has been saved into the bucket since %s: keep flotilla bucket save --watch running",
 			status.SavedAt.UTC().Format(time.RFC3339)))
+	}
+	if status.IsUnsavedSinceFailover {
+		lines = append(lines, "the bucket counts as no copy until the first save after the failover: "+
+			"start flotilla bucket save --watch in a surviving zone, and stop the old saver")
 	}
 	if status.PruningHeld != "" {
 		lines = append(lines, "nothing is deleted from the bucket, because "+status.PruningHeld)

@@ -45,8 +45,10 @@ func (s *Service) TakeOver(ctx context.Context, backup io.Reader, placed time.Ti
 		return err
 	}
 	// The older snapshots stay for a while, in case this one was the wrong choice.
-	result := admin.BucketSaveResult{SavedAt: req.SavedAt, PrunedAt: time.Now().UTC()}
-	if records.Result, err = json.Marshal(result); err != nil {
+	result := saveRecord{SavedIn: s.cfg.Catalog.Cluster().Epoch}
+	result.SavedAt = req.SavedAt
+	result.PrunedAt = time.Now().UTC()
+	if records.Result, err = result.encode(); err != nil {
 		return err
 	}
 	progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)

@@ -96,6 +96,8 @@ type State struct {
 	// After is this node's epoch before the recovery. Peers that are still in that epoch missed the
 	// recovery.
 	After metadata.Epoch `json:"after,omitempty"`
+	// Rival is the side of a split to which this node gives way. It may be earlier than After.
+	Rival metadata.Epoch `json:"rival,omitempty"`
 	// LastChange is the last command in the metadata that this node set aside for the recovery. If
 	// MustKeepChanges is set, the node rejoins only a mesh that has that command.
 	LastChange      LogPosition `json:"lastChange,omitzero"`

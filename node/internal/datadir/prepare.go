@@ -140,5 +140,5 @@ func (f *Dir) renewRetiredIdentity(log *slog.Logger) error {
 		return err
 	}
 	log.Info("this node is no longer a member, or has lost its metadata; joining as a new member, with its blobs", "former", old.ID)
-	return f.save(State{ID: trust.NewID(), Returning: old.MeshID(), After: old.After})
+	return f.save(State{ID: trust.NewID(), Returning: old.MeshID(), After: old.After, Rival: old.Rival})
 }

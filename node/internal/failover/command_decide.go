@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -51,6 +52,9 @@ func (v survey) chooseForCommand(zone string, without []string) (nodeState, erro
 		}
 	}
 	if err := v.checkZonesAreWhole(zone, without); err != nil {
+		return nodeState{}, err
+	}
+	if err := v.checkIsNotCutOff(zone, without); err != nil {
 		return nodeState{}, err
 	}
 
@@ -138,6 +142,29 @@ func (v survey) checkZonesAreWhole(zone string, without []string) error {
 			present, total, zone, offlineAdvice)
 	}
 	return nil
+}
+
+// checkIsNotCutOff returns an error if the silent members probably go on without zone, unless without names them. A failover
+// would stop that majority once the link is back.
+func (v survey) checkIsNotCutOff(zone string, without []string) error {
+	var members []admin.MemberStatus
+	for _, m := range v.members {
+		status := admin.MemberStatus{Name: m.Name, Zone: m.Zone}
+		if slices.Contains(v.voters, m.ID) {
+			status.Role = "voter"
+		}
+		if v.hasAnswered(m.ID) {
+			status.State = "up"
+		}
+		members = append(members, status)
+	}
+
+	unnamed := slices.DeleteFunc(admin.FindCutOff(members), func(name string) bool { return slices.Contains(without, name) })
+	if len(unnamed) == 0 {
+		return nil
+	}
+	return newRefusal("zone %s is probably cut off, and the others go on without it: restore its link; "+
+		"if they are really lost, switch them off and add --without %s", zone, strings.Join(unnamed, ","))
 }
 
 // mayLosePushes reports whether an acknowledged push may be on no node that answered. With the goal "survive zone", it

@@ -133,6 +133,7 @@ func TestPreviewOfFailover(t *testing.T) {
 			nodes["b3"].cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: to, Epoch: epoch}}
 		}
 	}
+	loseOffice := func(nodes zonedNodes) { nodes.addMember(t, "c1", true) }
 	withOffice := func(index uint64) func(zonedNodes) {
 		return func(nodes zonedNodes) {
 			nodes.addMember(t, "0ffice", false)
@@ -165,6 +166,13 @@ func TestPreviewOfFailover(t *testing.T) {
 		"only witnesses survive": {change: func(n zonedNodes) {
 			n["b2"].members[2].Weight, n["b2"].members[3].Weight, n["b2"].members[4].Weight = 0, 0, 0
 		}, want: "no survivor stores blobs"},
+		"two zones are silent":   {change: loseOffice, want: "zone b is probably cut off"},
+		"some of them are named": {change: loseOffice, without: []string{"a1", "c1"}, want: "add --without a2"},
+		"all of them are named":  {change: loseOffice, without: []string{"a1", "a2", "c1"}, want: "b1"},
+		"they have no quorum": {change: func(n zonedNodes) {
+			loseOffice(n)
+			n["b2"].status.Voters = []string{"a1", "b1"}
+		}, want: "b1"},
 		"an office survives":           {change: withOffice(9), want: "b1"},
 		"with a newer log":             {change: withOffice(10), want: "0ffice has changes that zone b lacks"},
 		"half of an office survives":   {change: func(n zonedNodes) { n.addMember(t, "c1", false); n.addMember(t, "c2", true) }, want: "c1 of zone c answers"},
@@ -277,8 +285,9 @@ func TestPromiseThatIsNotStoredHoldsNoClients(t *testing.T) {
 
 func TestPreviewNamesTheRisk(t *testing.T) {
 	for name, row := range map[string]struct {
-		change func(zonedNodes)
-		want   bool
+		change  func(zonedNodes)
+		without []string
+		want    bool
 	}{
 		"survive zone":               {change: func(zonedNodes) {}},
 		"survive node":               {change: func(n zonedNodes) { n["b2"].keepsInZone = true }, want: true},
@@ -286,11 +295,11 @@ func TestPreviewNamesTheRisk(t *testing.T) {
 		"a lost node was out":        {change: func(n zonedNodes) { n["b2"].members[0].Out = true }},
 		"a survivor is listed first": {change: func(n zonedNodes) { slices.Reverse(n["b2"].members) }},
 		"one node was lost":          {change: func(n zonedNodes) { n["b2"].members = n["b2"].members[1:] }},
-		"two zones were lost":        {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, want: true},
+		"two zones were lost":        {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, without: []string{"a1", "a2", "c1"}, want: true},
 	} {
 		nodes := startAfterLossOfZone(t)
 		row.change(nodes)
-		if preview, err := nodes["b2"].Describe(t.Context(), "b", nil); err != nil || preview.MayLosePushes != row.want {
+		if preview, err := nodes["b2"].Describe(t.Context(), "b", row.without); err != nil || preview.MayLosePushes != row.want {
 			t.Errorf("%s: the preview is %+v, %v; want MayLosePushes %v", name, preview, err, row.want)
 		}
 	}

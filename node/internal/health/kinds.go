@@ -22,6 +22,7 @@ const (
 	MetadataOutdated   Code = "metadata-outdated"
 	LeaderRefused      Code = "leader-refused"
 	RecoveryLoss       Code = "recovery-loss"
+	RemovedNodes       Code = "removed-nodes"
 	MetadataRepaired   Code = "metadata-repaired"
 	MetadataMismatch   Code = "metadata-mismatch"
 	AddressTaken       Code = "address-taken"
@@ -150,6 +151,7 @@ var Kinds = []Kind{
 	{Code: MetadataOutdated, Severity: critical, Scope: node, Summary: "the node runs on an old copy of its data directory, and refuses clients", More: seeStatus},
 	{Code: LeaderRefused, Severity: warning, Scope: wholeMesh, Summary: "a member refuses the leader", More: seeStatus, isWitnessed: true},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "acknowledged changes may be lost", More: seeStatus},
+	{Code: RemovedNodes, Severity: warning, Scope: wholeMesh, Summary: "nodes that a failover has removed may still run", More: seeStatus},
 	{Code: MetadataRepaired, Severity: info, Scope: node, Summary: "the node has repaired its metadata", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
 	{Code: MetadataMismatch, Severity: critical, Scope: wholeMesh, Summary: "the members' metadata differs", More: seeStatus, isWitnessed: true,

@@ -52,6 +52,9 @@ func DescribeMissingLeader(s admin.Status) string {
 	outage, _ := s.FindOutage()
 	if outage.IsQuorumLost {
 		restart := strings.ToUpper(outage.Restart.Text[:1]) + outage.Restart.Text[1:]
+		if outage.IsCutOff {
+			return "no leader: quorum lost. " + restart
+		}
 		return "no leader: quorum lost, so the mesh is read-only. " + restart + ", or fail over"
 	}
 

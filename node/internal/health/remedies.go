@@ -22,6 +22,8 @@ func (k Kind) Remedy() string {
 		return "wait, as this usually resolves automatically; if it persists, look for members that are down or full with flotilla status"
 	case RecoveryLoss:
 		return "repeat the pushes, deletions, blocks and changes of accounts of the period that the warning names"
+	case RemovedNodes:
+		return "start them with the mesh's secret, so that they rejoin; if one will never run again, say so with flotilla remove"
 	case MetadataWaiting:
 		return "start the other voters, or repair the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
 	case MetadataOutdated, LeaderRefused:

@@ -8,6 +8,6 @@
 //	os_linux.go      system calls for that; os_notlinux.go does without
 //	certificates.go  reloads the certificate and the clients' authorities when their files change
 //	chain.go         when the certificate, with its intermediates and its CA, expires
-//	requests.go      disconnects the clients of stuck requests
+//	requests.go      ends the pushes that are stuck, or that a restart interrupts
 //	audit.go         the file of the audit log
 package port

@@ -1,6 +1,7 @@
 package split
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -30,6 +31,9 @@ type history struct {
 	Origin *failover.Origin       `json:"origin,omitempty"`
 	// Changes are those that the receiver lacks. They are nil until the sender has the receiver's history.
 	Changes *metadata.Changes `json:"changes,omitempty"`
+	// HasRemovedReceiver says that the sender's mesh has removed the receiver, which therefore cannot fence it. It is set
+	// together with Changes.
+	HasRemovedReceiver bool `json:"removedReceiver,omitempty"`
 }
 
 // readHistory returns the history of the node name, without changes.
@@ -44,6 +48,17 @@ func readHistory(dir *datadir.Dir, name string) history {
 		h.Ends = append(h.Ends, h.Origin.From)
 	}
 	return h
+}
+
+// addEnd adds the end of an earlier epoch, for a node that has no record of that recovery.
+func (h *history) addEnd(end failover.LogPosition) {
+	if _, isKnown := h.findEnd(end.Epoch); isKnown {
+		return
+	}
+	h.Ends = append(h.Ends, end)
+	slices.SortStableFunc(h.Ends, func(a, b failover.LogPosition) int {
+		return cmp.Compare(a.Epoch.Recoveries(), b.Epoch.Recoveries())
+	})
 }
 
 // exchange sends own to the node id, and returns that node's history.
@@ -83,26 +98,32 @@ func (h history) findFork(other history) (fork metadata.Position, isKnown bool) 
 	return metadata.Position{Term: end.Term, Index: end.Index + 1}, true
 }
 
-// findLoss returns what h must report of other's changes, or nil. isRemoved says that h's mesh has removed other's node.
-func (h history) findLoss(other history, isRemoved bool) *metadata.Loss {
+// fences reports whether the node of h stops that of other when they meet. If neither does, both sides keep running.
+func (h history) fences(other history) bool {
+	return h.Epoch.Recoveries() > other.Epoch.Recoveries() && !other.HasRemovedReceiver
+}
+
+// findLoss returns what h must report of other's changes, or nil.
+func (h history) findLoss(other history) *metadata.Loss {
 	if !h.isOtherEpoch(other) || other.Changes == nil {
 		return nil
 	}
 
 	changes := datadir.CountChanges(*other.Changes)
 	loss := &metadata.Loss{ID: NameLoss(other.Epoch), NodeName: other.Name, To: other.Changes.Last, Changes: other.Changes.Names}
-	switch own, theirs := h.Epoch.Recoveries(), other.Epoch.Recoveries(); {
-	case own > theirs && other.Changes.IsEmpty():
+	switch {
+	case h.fences(other) && other.Changes.IsEmpty():
 		return nil
-	case own > theirs:
+	case h.fences(other):
 		end, _ := h.findEnd(other.Epoch)
 		loss.From = end.Time()
 		loss.Cause = fmt.Sprintf("%s, which the recovery left out, has %s that this mesh lacks", other.Name, changes)
-	case own < theirs && !isRemoved:
-		// A member of a later epoch fences this node, unless it is only a recovered clone.
+	case other.fences(h):
+		// This node reports its changes once it is fenced, unless the other is only a recovered clone.
 		return nil
 	default:
 		loss.IsRival = true
+		loss.RivalEpoch = other.Epoch
 		loss.Cause = fmt.Sprintf("the registry is split in two: %s runs in epoch %s, and has %s that this mesh lacks; "+
 			"keep one side, as \"A split registry\" in docs/guides/operate/failover.md describes", other.Name, other.Epoch, changes)
 	}

@@ -71,24 +71,28 @@ func TestFindLoss(t *testing.T) {
 	push := metadata.Changes{Images: 1, Last: time.Unix(2000, 0), Names: []string{"push of secret:v1"}}
 	foreign := with(newHistory(1), push)
 	foreign.Mesh = "another"
+	unfenced := with(newHistory(1), metadata.Changes{})
+	unfenced.HasRemovedReceiver = true
 
 	for name, row := range map[string]struct {
 		own, other history
 		isRemoved  bool
 		want       string // a part of the cause; "" for no loss
 	}{
-		"the old side has a push":   {own: recovered, other: with(newHistory(1), push), want: "left out, has 1 change"},
-		"it cannot tell":            {own: recovered, other: with(newHistory(1), metadata.Changes{IsIncomplete: true}), want: "unknown number"},
-		"it has nothing":            {own: recovered, other: with(newHistory(1), metadata.Changes{})},
-		"it has not compared yet":   {own: recovered, other: newHistory(1)},
-		"another mesh":              {own: recovered, other: foreign},
-		"a node without a mesh":     {own: history{Epoch: second}, other: with(history{}, push)},
-		"the same epoch":            {own: recovered, other: with(recovered, push)},
-		"two recoveries":            {own: recovered, other: with(newHistory(sibling), metadata.Changes{}), want: "split in two"},
-		"a recovered clone":         {own: newHistory(1), other: with(recovered, push)},
-		"a recovered former member": {own: newHistory(1), other: with(recovered, push), isRemoved: true, want: "split in two"},
+		"the old side has a push":    {own: recovered, other: with(newHistory(1), push), want: "left out, has 1 change"},
+		"it cannot tell":             {own: recovered, other: with(newHistory(1), metadata.Changes{IsIncomplete: true}), want: "unknown number"},
+		"it has nothing":             {own: recovered, other: with(newHistory(1), metadata.Changes{})},
+		"it has not compared yet":    {own: recovered, other: newHistory(1)},
+		"another mesh":               {own: recovered, other: foreign},
+		"a node without a mesh":      {own: history{Epoch: second}, other: with(history{}, push)},
+		"the same epoch":             {own: recovered, other: with(recovered, push)},
+		"two recoveries":             {own: recovered, other: with(newHistory(sibling), metadata.Changes{}), want: "split in two"},
+		"the old side keeps running": {own: recovered, other: unfenced, want: "split in two"},
+		"a recovered clone":          {own: newHistory(1), other: with(recovered, push)},
+		"a recovered former member":  {own: newHistory(1), other: with(recovered, push), isRemoved: true, want: "split in two"},
 	} {
-		loss := row.own.findLoss(row.other, row.isRemoved)
+		row.own.HasRemovedReceiver = row.isRemoved
+		loss := row.own.findLoss(row.other)
 		switch {
 		case loss == nil && row.want == "":
 		case loss == nil || row.want == "" || !strings.Contains(loss.Cause, row.want):

@@ -3,26 +3,26 @@ package split
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"net/http"
 	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
-	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/trust"
 )
-
-// searchTTL is how long after a recovery its node looks for the removed members. Their addresses may be reused by then.
-const searchTTL = 30 * 24 * time.Hour
 
 const maxHistorySize = 4 << 20
 
 // Catalog is this node's replica of the metadata.
 type Catalog interface {
-	Members() []metadata.Member
+	HasRejoined(id, name string) bool
 	WasRemoved(id string) (bool, error)
 	ListChanges(ctx context.Context, since metadata.Position) (metadata.Changes, error)
 	RecordLoss(metadata.Loss) error
@@ -30,13 +30,13 @@ type Catalog interface {
 
 // Service compares a running node with those of other epochs. Set its exported fields before its first use.
 type Service struct {
-	ID, Name string // of this node
+	Name     string // of this node
 	Dir      *datadir.Dir
 	Catalog  Catalog
+	Settings settings.Store
 	Caller   Caller
-	Contacts *Contacts
 	// ProbeAddress looks for a new mesh at the address of a removed member. A founder that is started on an empty disk creates one.
-	ProbeAddress func(context.Context, failover.Node)
+	ProbeAddress func(context.Context, admin.RemovedNode)
 	Log          *slog.Logger
 
 	attempts backoff.Schedule // by UUID
@@ -52,7 +52,7 @@ func (s *Service) Handler(identify func(*http.Request) string, writeError func(h
 		}
 
 		// The caller takes an answer as proof that its changes are recorded here.
-		own, err := s.compare(r.Context(), theirs, identify(r))
+		own, err := s.compare(r.Context(), readHistory(s.Dir, s.Name), theirs, identify(r))
 		if err != nil {
 			writeError(w, err)
 			return
@@ -62,27 +62,22 @@ func (s *Service) Handler(identify func(*http.Request) string, writeError func(h
 	}
 }
 
-// compare records what this mesh lacks of theirs, which is the history of the node id. It returns this node's history,
-// with the changes that the other lacks.
-func (s *Service) compare(ctx context.Context, theirs history, id string) (own history, err error) {
-	own = readHistory(s.Dir, s.Name)
+// compare records what this mesh lacks of theirs, which is the history of the node id. It returns own, with the
+// changes that the other lacks.
+func (s *Service) compare(ctx context.Context, own, theirs history, id string) (_ history, err error) {
 	if !own.isOtherEpoch(theirs) {
 		return own, nil
 	}
 
-	isRemoved, err := s.Catalog.WasRemoved(id)
-	if err != nil {
+	if own.HasRemovedReceiver, err = s.Catalog.WasRemoved(id); err != nil {
 		return own, err
 	}
-	if loss := own.findLoss(theirs, isRemoved); loss != nil {
+	if loss := own.findLoss(theirs); loss != nil {
 		loss.NodeID = id
 		if err := s.Catalog.RecordLoss(*loss); err != nil {
 			return own, err
 		}
 	}
-
-	// A fenced node that gets this answer reports its changes, if it has any.
-	s.Contacts.markAccountedFor(id)
 
 	changes := metadata.Changes{IsIncomplete: true}
 	if fork, isKnown := own.findFork(theirs); isKnown {
@@ -92,39 +87,38 @@ func (s *Service) compare(ctx context.Context, theirs history, id string) (own h
 	return own, err
 }
 
-// SearchRemovedMembers compares this node with the members that its recovery has removed, until they have joined again.
-// Nothing else would connect two sides that have removed each other. Call it periodically, from one goroutine.
-func (s *Service) SearchRemovedMembers(ctx context.Context) {
-	origin := s.Dir.LoadOrigin()
-	if origin == nil {
-		return
+// SearchRemovedNodes compares this node with those that recoveries have removed. Nothing else would connect two sides that
+// have removed each other. The leader calls it periodically, from one goroutine.
+func (s *Service) SearchRemovedNodes(ctx context.Context) {
+	r, _, err := s.readRemovals(s.Settings)
+	if err != nil {
+		return // the status reports it
 	}
 
-	members := s.Catalog.Members()
-	missing := slices.DeleteFunc(origin.Removed, func(n failover.Node) bool {
-		return slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Name == n.Name })
-	})
-	for _, n := range missing {
-		s.reportSilentReturn(n, origin.From)
+	var ids []string
+	for _, n := range r.Nodes {
+		ids = append(ids, n.ID)
 	}
-
-	if origin.Kept[0].ID != s.ID || time.Since(origin.At) > searchTTL {
-		return
-	}
-	due := slices.DeleteFunc(missing, func(n failover.Node) bool { return !s.attempts.Allow(n.ID, time.Now()) })
+	dueIDs := s.attempts.Due(ids, len(ids), time.Now())
+	due := slices.DeleteFunc(r.Nodes, func(n removedNode) bool { return !slices.Contains(dueIDs, n.ID) })
 	for _, failure := range peer.Broadcast(ctx, due, nil, 0, s.compareWith) {
-		s.Log.Debug("a member that the recovery has removed does not answer", "member", failure.Member.Name, "error", failure.Err)
+		s.Log.Debug("a node that a recovery has removed does not answer", "node", failure.Member.Name, "error", failure.Err)
 	}
 }
 
-func (s *Service) compareWith(ctx context.Context, n failover.Node) error {
-	theirs, err := exchange(ctx, s.Caller, n.ID, n.Address, readHistory(s.Dir, s.Name))
+func (s *Service) compareWith(ctx context.Context, n removedNode) error {
+	own := readHistory(s.Dir, s.Name)
+	own.addEnd(n.From)
+	theirs, err := exchange(ctx, s.Caller, n.ID, n.Address, own)
+	if trust.IsSecretRefused(err) && !n.HasOtherSecret {
+		err = errors.Join(err, s.recordOtherSecret(ctx, n.ID))
+	}
 	if err != nil {
-		s.ProbeAddress(ctx, n)
+		s.ProbeAddress(ctx, n.RemovedNode)
 		return err
 	}
 
-	own, err := s.compare(ctx, theirs, n.ID)
+	own, err = s.compare(ctx, own, theirs, n.ID)
 	if err != nil || own.Changes == nil {
 		return err
 	}

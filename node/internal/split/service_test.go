@@ -14,13 +14,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
@@ -35,7 +35,7 @@ var discard = slog.New(slog.DiscardHandler)
 // runningNode is a Service with its Catalog. As a Caller, it answers all requests.
 type runningNode struct {
 	*Service
-	members   []metadata.Member
+	rejoined  []string // names
 	losses    []metadata.Loss
 	recordErr error
 	listErr   error
@@ -44,7 +44,7 @@ type runningNode struct {
 	callees   []string // the UUID and the address of each request
 }
 
-func (n *runningNode) Members() []metadata.Member         { return n.members }
+func (n *runningNode) HasRejoined(_, name string) bool    { return slices.Contains(n.rejoined, name) }
 func (n *runningNode) WasRemoved(id string) (bool, error) { return id == "old", nil }
 
 // ListChanges has one change after each of the first 20 entries.
@@ -97,28 +97,28 @@ func startRecovered(t *testing.T, mesh string, epoch metadata.Epoch, end failove
 	}
 
 	n := new(runningNode)
-	n.Service = &Service{ID: "self", Name: "self", Dir: dir, Catalog: n, Contacts: new(Contacts), Log: discard}
+	n.Service = &Service{Name: "self", Dir: dir, Catalog: n, Settings: new(recordStore), Log: discard}
 	return n
 }
 
 func TestSearchForRemovedMembers(t *testing.T) {
 	for name, row := range map[string]struct {
 		change   func(*failover.Origin)
-		members  []metadata.Member
+		rejoined []string
 		isWarned bool
 	}{
 		"the other side has recovered too": {change: func(*failover.Origin) {}, isWarned: true},
-		"its node has joined again":        {change: func(*failover.Origin) {}, members: []metadata.Member{{Name: "old"}}},
-		"another node has recovered":       {change: func(o *failover.Origin) { o.Kept[0].ID = "other" }},
+		"its node has joined again":        {change: func(*failover.Origin) {}, rejoined: []string{"old"}},
+		"another node has recovered":       {change: func(o *failover.Origin) { o.Kept[0].ID = "other" }, isWarned: true},
 		"no recovery began this epoch":     {change: func(o *failover.Origin) { o.Epoch = third }},
-		"the recovery is long ago":         {change: func(o *failover.Origin) { o.At = o.At.Add(-searchTTL - time.Hour) }},
+		"the recovery is long ago":         {change: func(o *failover.Origin) { o.At = o.At.AddDate(-1, 0, 0) }, isWarned: true},
 	} {
 		own := startRecovered(t, "mesh", second, endAt(1, 10), row.change)
 		other := startRecovered(t, "mesh", sibling, endAt(1, 10))
-		own.members = row.members
+		own.rejoined = row.rejoined
 		own.Caller = other
 
-		own.SearchRemovedMembers(t.Context())
+		own.SearchRemovedNodes(t.Context())
 		if (len(own.losses) > 0) != row.isWarned || (len(other.losses) > 0) != row.isWarned || (other.requests > 0) != row.isWarned {
 			t.Errorf("%s: %d requests leave %+v and %+v, want losses on both sides: %v", name, other.requests, own.losses, other.losses, row.isWarned)
 		}
@@ -146,7 +146,7 @@ func TestSearchEndsWithoutAComparison(t *testing.T) {
 		own.recordErr = row.recordErr
 		own.listErr = row.listErr
 
-		err := own.compareWith(t.Context(), failover.Node{ID: "old"})
+		err := own.compareWith(t.Context(), removedNode{RemovedNode: admin.RemovedNode{ID: "old"}, From: endAt(1, 10)})
 		if want := cmp.Or(row.recordErr, row.listErr); !errors.Is(err, want) || other.requests != 1 {
 			t.Errorf("%s: %v after %d requests, want %v after one", name, err, other.requests, want)
 		}
@@ -192,16 +192,16 @@ func TestSilentMemberIsAskedEverMoreRarely(t *testing.T) {
 		other := &runningNode{isSilent: true}
 		own.Caller = other
 		probes := 0
-		own.ProbeAddress = func(_ context.Context, n failover.Node) {
+		own.ProbeAddress = func(_ context.Context, n admin.RemovedNode) {
 			if n.ID == "old" {
 				probes++
 			}
 		}
 
-		own.SearchRemovedMembers(t.Context())
+		own.SearchRemovedNodes(t.Context())
 		time.Sleep(time.Hour)
 		for range 10 {
-			own.SearchRemovedMembers(t.Context())
+			own.SearchRemovedNodes(t.Context())
 			time.Sleep(time.Second)
 		}
 		if other.requests != 2 || probes != 2 {
@@ -217,28 +217,16 @@ func TestEachRemovedMemberHasItsOwnPace(t *testing.T) {
 		})
 		own.Caller = scriptedPeers{}
 		var probes atomic.Int32
-		own.ProbeAddress = func(context.Context, failover.Node) { probes.Add(1) }
+		own.ProbeAddress = func(context.Context, admin.RemovedNode) { probes.Add(1) }
 
-		own.SearchRemovedMembers(t.Context())
+		own.SearchRemovedNodes(t.Context())
 		time.Sleep(time.Hour)
-		own.SearchRemovedMembers(t.Context())
+		own.SearchRemovedNodes(t.Context())
 
 		if got := probes.Load(); got != 4 {
 			t.Errorf("two silent members get %d probes, want one each at first and after an hour", got)
 		}
 	})
-}
-
-func TestContactsAreBounded(t *testing.T) {
-	var contacts Contacts
-	for i := range maxContacts + 1 {
-		contacts.NoteConnection(strconv.Itoa(i))
-	}
-	contacts.markAccountedFor("another")
-
-	if got := len(contacts.connectedAt); got != maxContacts {
-		t.Errorf("%d contacts are kept, want %d", got, maxContacts)
-	}
 }
 
 func TestWhatARunningNodeAnswers(t *testing.T) {
@@ -257,7 +245,7 @@ func TestWhatARunningNodeAnswers(t *testing.T) {
 		"a recovered former member": {theirs: later, id: "old", want: "5 changes of images", isWarned: true},
 	} {
 		n := startRecovered(t, "mesh", second, endAt(1, 10))
-		own, err := n.compare(t.Context(), row.theirs, row.id)
+		own, err := n.compare(t.Context(), readHistory(n.Dir, n.Name), row.theirs, row.id)
 		got := ""
 		if own.Changes != nil {
 			got = datadir.CountChanges(*own.Changes)
@@ -265,39 +253,6 @@ func TestWhatARunningNodeAnswers(t *testing.T) {
 		if err != nil || got != row.want || own.Name != "self" || (len(n.losses) > 0) != row.isWarned {
 			t.Errorf("%s: the answer of %q has %q (%v), with the losses %+v; want %q, and a loss: %v", name, own.Name, got, err, n.losses, row.want, row.isWarned)
 		}
-	}
-}
-
-func TestOldNodeExitsWithoutComparing(t *testing.T) {
-	for name, row := range map[string]struct {
-		change     func(*runningNode)
-		wait       time.Duration
-		wantLosses int
-	}{
-		"it stays away":           {change: func(*runningNode) {}, wait: 2 * comparisonTimeout, wantLosses: 1},
-		"it keeps connecting":     {change: func(n *runningNode) { time.Sleep(comparisonTimeout); n.Contacts.NoteConnection("old") }, wait: time.Second, wantLosses: 1},
-		"the loss is not stored":  {change: func(n *runningNode) { n.recordErr = io.EOF }, wait: 2 * comparisonTimeout, wantLosses: 2},
-		"it is still restarting":  {change: func(*runningNode) {}, wait: comparisonTimeout / 2},
-		"it has rejoined":         {change: func(n *runningNode) { n.members = []metadata.Member{{Name: "old"}} }, wait: 2 * comparisonTimeout},
-		"it has compared its log": {change: func(n *runningNode) { _, _ = n.compare(t.Context(), newHistory(1), "old") }, wait: 2 * comparisonTimeout},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			n := startRecovered(t, "mesh", second, endAt(1, 10), func(o *failover.Origin) { o.Kept[0].ID = "other" })
-			n.Contacts.NoteConnection("old")
-			row.change(n)
-			time.Sleep(row.wait)
-
-			n.SearchRemovedMembers(t.Context())
-			n.SearchRemovedMembers(t.Context())
-			if len(n.losses) != row.wantLosses {
-				t.Errorf("%s: the losses are %+v, want %d", name, n.losses, row.wantLosses)
-			}
-			for _, loss := range n.losses {
-				if loss.ID != NameLoss(1) || loss.NodeID != "old" || loss.NodeName != "old" || loss.From.IsZero() || loss.Cause == "" {
-					t.Errorf("%s: the loss is %+v, want it to name the epoch, the node and the time", name, loss)
-				}
-			}
-		})
 	}
 }
 

@@ -123,6 +123,15 @@ func listMemberRemedies() []remedyRow {
 			b.start()
 			b.awaitEnd(code)
 		}},
+		{"removed-nodes", "a node that is destroyed", func(a *operatedNode, code string) {
+			a.addMember().Stop()
+			a.Stop()
+			if got := runArguments(a.t, http.NoBody, []string{"recover", "--voters", "a", "--yes", "--data", a.cfg.Data}); got.code != 0 {
+				a.t.Fatalf("%+v", got)
+			}
+			a.start()
+			a.followAdvice(code, "remove + b --yes")
+		}},
 		{"placement", "a main zone without members", func(a *operatedNode, code string) {
 			a.addMember().Stop()
 			a.awaitAdvice("members-down")

@@ -34,6 +34,8 @@ type failoverResult struct {
 	Broken []admin.BrokenImage `json:"broken"`
 	// HeldSites names the sites that wait for flotilla edge resume.
 	HeldSites []string `json:"heldSites,omitempty"`
+	// NeedsSaver says that the mesh has a bucket, on which it does not rely until its next save.
+	NeedsSaver bool `json:"needsSaver,omitempty"`
 }
 
 // failoverCommand holds the flags of the command "failover".
@@ -67,7 +69,7 @@ procedure is in docs/guides/operate/failover.md.`,
 	f.remote.AddFlags(c)
 	cli.AddJSONFlag(c, &f.asJSON)
 	c.Flags().StringVar(&f.zone, "to", "", "the surviving zone that takes over")
-	c.Flags().StringSliceVar(&f.without, "without", nil, "nodes that are lost although their zone survives")
+	c.Flags().StringSliceVar(&f.without, "without", nil, "nodes that are lost although their zone survives, or the nodes of several lost zones")
 	f.confirm.AddFlags(c, "fail over without asking; the lost nodes must be switched off")
 	return c
 }
@@ -107,6 +109,7 @@ func (f *failoverCommand) run(c *cobra.Command) error {
 	if state.State == admin.FailoverDone {
 		result.Broken = listBrokenImages(c.Context(), mesh)
 		result.HeldSites = listHeldSites(c.Context(), mesh)
+		result.NeedsSaver = needsSaver(c.Context(), mesh)
 	}
 	return cli.PrintResult(c, f.asJSON, result, printFailover)
 }
@@ -203,6 +206,13 @@ func listHeldSites(ctx context.Context, mesh *client.Client) (names []string) {
 	return names
 }
 
+func needsSaver(ctx context.Context, mesh *client.Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, damageTimeout)
+	defer cancel()
+	bucket, _ := mesh.BucketStatus(ctx) // flotilla status reports it too
+	return bucket.IsUnsavedSinceFailover
+}
+
 func printFailoverPreview(out io.Writer, f failoverResult, isConfirmed bool) {
 	lastContact := cli.FormatTimestamp(f.LastContact)
 	fmt.Fprintf(out, "kept          %s\n", joinNodes(f.Kept))
@@ -257,6 +267,10 @@ func printFailover(out io.Writer, f failoverResult) error {
 	}
 	_, err := fmt.Fprintf(out, "Keep %s out of the load balancer and DNS until flotilla status lists them again: without their link, they serve old tags.\n"+
 		"To bring them back, restore the link and start them.\n", joinNodes(f.Removed))
+	if err == nil && f.NeedsSaver {
+		_, err = fmt.Fprintf(out, "Start flotilla bucket save --watch in zone %s, and stop the old saver. "+
+			"Until the next save, the bucket's layers return to the disks.\n", f.Zone)
+	}
 	return err
 }
 

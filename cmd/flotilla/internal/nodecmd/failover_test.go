@@ -31,6 +31,7 @@ func TestFailoverCommand(t *testing.T) {
 		answers     []any // a status or an admin.Failover, for each GET
 		starts      int32
 		isBroken    bool
+		hasBucket   bool
 		says, fails string
 	}{
 		"a preview":              {answers: []any{possible}, isBroken: true, says: "1 image that no survivor has whole: app:v1", fails: cli.ErrNotConfirmed.Error()},
@@ -41,6 +42,7 @@ func TestFailoverCommand(t *testing.T) {
 		"with survive node":      {flags: "--dry-run", answers: []any{risky}, says: "the last pushes"},
 		"with --without":         {flags: "--dry-run --without b2", answers: []any{possible}, says: "the last pushes"},
 		"a failover":             {flags: "--yes", answers: []any{possible, 503, done}, starts: 1, says: "Keep a1 (zone a) out of the load balancer"},
+		"with a bucket":          {flags: "--yes", answers: []any{possible, done}, starts: 1, hasBucket: true, says: "in zone b, and stop the old saver"},
 		"a second command":       {answers: []any{running, done}, says: "has already begun"},
 		"a repeat":               {flags: "--yes", answers: []any{done}, says: "no changes made"},
 		"a refusal":              {flags: "--yes", answers: []any{409}, fails: "the reason"},
@@ -70,6 +72,9 @@ func TestFailoverCommand(t *testing.T) {
 					broken = append(broken, admin.BrokenImage{Repository: "app", Tag: "v1"})
 				}
 				_ = json.NewEncoder(w).Encode(admin.BrokenList{Images: broken})
+			})
+			mux.HandleFunc("GET /flotilla/v1/bucket", func(w http.ResponseWriter, _ *http.Request) {
+				_ = json.NewEncoder(w).Encode(admin.BucketStatus{IsUnsavedSinceFailover: row.hasBucket})
 			})
 			server := httptest.NewServer(mux)
 			defer server.Close()

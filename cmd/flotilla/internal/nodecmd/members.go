@@ -255,26 +255,24 @@ func RemoveNodeCommand() *cobra.Command {
 		Short: "Permanently remove a dead node from the mesh; the others re-replicate its blobs",
 		Long: `Permanently remove a dead node from the mesh. The other nodes re-replicate its blobs.
 The command first says how many blobs have no live copy on another node. These are lost
-with the node; flotilla broken then lists their images.`,
+with the node; flotilla broken then lists their images. For a node that a failover has
+removed, the command declares that it will never run again, which ends the warning.`,
 		Args: cli.OneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
-			member, _, err := frame.FindMember(c.Context(), &r, args[0])
-			if errors.Is(err, frame.ErrNoMember) {
-				return fmt.Errorf("%w; this command removes nodes, and flotilla rm removes images", err)
-			} else if err != nil {
+			plan, err := planRemoval(c, &r, args[0])
+			if err != nil {
 				return err
 			}
-			bucket, _ := r.Client().BucketStatus(c.Context()) // the removal must work without these figures
-			loss := describeSoleCopies(member) + describeBucketInRemoval(bucket)
+			member := plan.member
 			if !confirm.Yes {
 				if confirm.DryRun {
 					if err := r.Client().DryRun().RemoveMember(c.Context(), member.Name); err != nil {
 						return err
 					}
 				}
-				return confirm.StopWithPreview(c, asJSON, loss+"\n"+describeNodeRemoval(c, member))
+				return confirm.StopWithPreview(c, asJSON, plan.risk+"\n"+plan.effect)
 			}
-			fmt.Fprintln(cli.MessageWriter(c, asJSON), loss)
+			fmt.Fprintln(cli.MessageWriter(c, asJSON), plan.risk)
 			if err := r.Client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
@@ -289,6 +287,44 @@ with the node; flotilla broken then lists their images.`,
 	cli.AddJSONFlag(c, &asJSON)
 	confirm.AddFlags(c, "remove the node; without this flag, the command only shows what it would do")
 	return c
+}
+
+// removalPlan has the node that flotilla remove names, and the texts of its preview.
+type removalPlan struct {
+	member       admin.MemberStatus
+	risk, effect string
+}
+
+func planRemoval(c *cobra.Command, r *cli.Remote, name string) (removalPlan, error) {
+	member, _, err := frame.FindMember(c.Context(), r, name)
+	if errors.Is(err, frame.ErrNoMember) {
+		return planRemovalAfterFailover(c.Context(), r, name)
+	}
+	if err != nil {
+		return removalPlan{}, err
+	}
+
+	bucket, _ := r.Client().BucketStatus(c.Context()) // the removal must work without these figures
+	risk := describeSoleCopies(member) + describeBucketInRemoval(bucket)
+	return removalPlan{member: member, risk: risk, effect: describeNodeRemoval(c, member)}, nil
+}
+
+func planRemovalAfterFailover(ctx context.Context, r *cli.Remote, name string) (removalPlan, error) {
+	s, err := r.Client().Status(ctx)
+	if err != nil {
+		return removalPlan{}, err
+	}
+	i := slices.IndexFunc(s.RemovedNodes, func(n admin.RemovedNode) bool { return n.Name == name || n.ID == name })
+	if i < 0 {
+		return removalPlan{}, fmt.Errorf("%w named %s; this command removes nodes, and flotilla rm removes images", frame.ErrNoMember, name)
+	}
+
+	node := s.RemovedNodes[i]
+	return removalPlan{
+		member: admin.MemberStatus{ID: node.ID, Name: node.Name},
+		risk:   "A failover has removed " + node.Name + ". If it runs again, it may serve another copy of the registry.",
+		effect: "The mesh would no longer look for it, or warn of it.",
+	}, nil
 }
 
 func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {

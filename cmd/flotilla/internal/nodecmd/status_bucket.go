@@ -35,7 +35,7 @@ func printBucket(out io.Writer, b *admin.BucketStatus) {
 
 // describeSavedCopies returns the end of the line "copies".
 func describeSavedCopies(s admin.Status) string {
-	if s.Bucket == nil || len(s.Bucket.Zones) == 0 {
+	if s.Bucket == nil || len(s.Bucket.Zones) == 0 || s.Bucket.IsUnsavedSinceFailover {
 		return ""
 	}
 	text := "; blobs in the bucket are only cached on disks"
@@ -58,7 +58,7 @@ func describeBucketInRemoval(b admin.BucketStatus) string {
 		return ""
 	case b.IsFailing():
 		return " The bucket is failing, so its copies do not count now; saved blobs are available again when it recovers."
-	case len(b.Zones) == 0:
+	case len(b.Zones) == 0, b.IsUnsavedSinceFailover:
 		return " Saved blobs are restored from the bucket."
 	}
 	return " A blob in the bucket counts as having another copy."

@@ -69,7 +69,7 @@ On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS fi
 				cfg.Log.Error("the node has stopped", "error", err)
 				err = cli.NewLoggedError(err)
 			}
-			if errors.Is(err, node.ErrConfig) || errors.Is(err, node.ErrRemoved) { // a restart would not help
+			if node.NeedsOperator(err) {
 				return cli.NewUsageError(err)
 			}
 			return err
