@@ -152,6 +152,7 @@ func TestOldSaverCostsTheNewMeshNoLayer(t *testing.T) {
 		deleted, kept := newImage(1000), newImage(1001)
 		m.push(a, "app0", "v1", deleted)
 		m.push(a, "app1", "v1", kept)
+		time.Sleep(10 * time.Minute) // a node evicts nothing so soon after its start
 		m.moveToBucket(bucket, deleted, kept)
 
 		beginOldSave := func() (pruningHeld string) {

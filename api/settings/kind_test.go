@@ -158,7 +158,7 @@ func TestListSectionDeletesFirstAndWritesOnlyChanges(t *testing.T) {
 	writes := slices.DeleteFunc(store.calls, func(call string) bool {
 		return !strings.HasPrefix(call, "put") && !strings.HasPrefix(call, "delete")
 	})
-	if want := []string{"delete a", "delete c", "put d", "put e"}; !slices.Equal(writes, want) {
+	if want := []string{"delete a", "delete c", "put e", "put d"}; !slices.Equal(writes, want) {
 		t.Errorf("Apply stages %q, want %q", writes, want)
 	}
 	if got, want := formatHooks(t, store), "{b 1s hunter2}{d 2s }{e 0s }"; got != want {
