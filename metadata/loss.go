@@ -48,10 +48,7 @@ func (c *Catalog) MayLackReferences() bool {
 // ends when the node has given them up and joined again, although the warning of the loss stays.
 func (c *Catalog) DescribeSplit() string {
 	for _, loss := range c.listLosses() {
-		hasRejoined := slices.ContainsFunc(c.Members(), func(m Member) bool {
-			return m.Name == loss.NodeName && (m.ID != loss.NodeID || slices.Contains(c.cfg.Alive(), m.ID))
-		})
-		if loss.NodeName != "" && !hasRejoined {
+		if loss.NodeName != "" && !c.HasRejoined(loss.NodeID, loss.NodeName) {
 			return "the registry is split: " + loss.NodeName + " has another history, with changes that this mesh may lack"
 		}
 	}

@@ -49,9 +49,12 @@ func (r *recovery) preview() (out Recovered, err error) {
 	out.LastCommand.Term = r.commandTerm(out.LastCommand.Index, metas)
 	out.Unfinished = checkNoPendingRecovery(r.cfg.Dir) != nil
 	losses, _ := repair.ListLosses(r.cfg.Dir, time.Now()) // an unreadable record is no sign of a split
-	out.HasRival = slices.ContainsFunc(losses, func(l Loss) bool {
-		return l.IsRival && !slices.ContainsFunc(roster.Members, func(m Member) bool { return m.Name == l.NodeName })
-	})
+	for _, l := range losses {
+		if l.IsRival && !slices.ContainsFunc(roster.Members, func(m Member) bool { return m.Name == l.NodeName }) {
+			out.HasRival = true
+			out.RivalEpoch = l.RivalEpoch
+		}
+	}
 	if r.cfg.Since != nil {
 		out.Changes = changeLog{r.logs, metas, out.LastCommand, r.state.Level()}.readChanges(*r.cfg.Since)
 		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil

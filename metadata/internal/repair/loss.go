@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 const (
@@ -36,8 +37,9 @@ type Loss struct {
 	Changes []string `json:",omitempty"`
 	// NodeID and NodeName identify a node of another epoch that still has the changes, if there is one.
 	NodeID, NodeName string `json:",omitempty"`
-	// IsRival says that the epoch of that node follows at least as many recoveries as this one.
-	IsRival bool `json:",omitempty"`
+	// IsRival says that neither side fences the other. RivalEpoch is then the epoch of that node; 0.10.0 leaves it out.
+	IsRival    bool        `json:",omitempty"`
+	RivalEpoch state.Epoch `json:",omitempty"`
 	// EndsWithList replaces reportTTL on a site, whose centre names its images again; see EndListLosses.
 	EndsWithList bool `json:",omitempty"`
 	// Told has the IDs of the members that are known to have recorded it.
@@ -103,7 +105,8 @@ func RecordLoss(dir string, loss Loss, now time.Time) error {
 	known := &losses[i]
 
 	// Another node of the other side may know more, and a side that runs goes on changing. All members are told again.
-	if len(loss.Changes) > 0 && (len(known.Changes) == 0 || loss.To.After(known.To)) {
+	isNewRival := loss.IsRival && !known.IsRival
+	if isNewRival || (len(loss.Changes) > 0 && (len(known.Changes) == 0 || loss.To.After(known.To))) {
 		*known = loss
 		return writeLossFile(dir, losses)
 	}

@@ -21,12 +21,17 @@ const FenceFile = "fenced"
 // ErrFenced marks the error of a node whose fence is on disk.
 var ErrFenced = errors.New("this mesh was recovered without this node")
 
+// ErrRejoinNeeded is the ErrFenced of a node that has compared its log, so that only flotilla recover --rejoin lets it start.
+var ErrRejoinNeeded = fmt.Errorf("%w", ErrFenced)
+
 // fencedError says that the mesh was recovered without this node, what each side lacks, and what to do.
 func (f *Dir) fencedError(epoch string) error {
 	const rejoin = "flotilla recover --rejoin"
+	verdict := ErrFenced
 	lacks := "its changes could not be compared with those of the recovered mesh, which the next start tries again"
 	advice := "to give up any newer changes, run " + rejoin + " --accept-loss"
 	if c := f.readComparison(); c != nil && c.Own.Epoch == f.CurrentState().Epoch {
+		verdict = ErrRejoinNeeded
 		lacks = fmt.Sprintf("the recovered mesh lacks %s of this node, and this node lacks %s of that mesh", nameChanges(c.Ahead), nameChanges(c.Behind))
 		advice = "repeat this node's changes there, and run " + rejoin + " --accept-loss"
 		if c.Ahead.IsEmpty() {
@@ -35,7 +40,7 @@ func (f *Dir) fencedError(epoch string) error {
 	}
 
 	return fmt.Errorf("%w, and is of epoch %s now: %s; %s, which keeps the blobs; "+
-		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", ErrFenced, epoch, lacks, advice, f.Path(FenceFile))
+		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", verdict, epoch, lacks, advice, f.Path(FenceFile))
 }
 
 // IsFenced reports whether the node has met a member of a later epoch.

@@ -25,6 +25,8 @@ type RejoinPlan struct {
 	unreported LogPosition
 	// aside is the directory with the old metadata, if the node has set that aside already.
 	aside string
+	// rival is State.Rival.
+	rival metadata.Epoch
 }
 
 // PlanRejoin returns what a stopped node would give up to join another epoch of its mesh.
@@ -43,6 +45,9 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 	found, err := f.InspectMetadata(since, log)
 	if !found.HasRival && !f.IsFenced() {
 		return plan, errNoOtherEpoch
+	}
+	if !f.IsFenced() {
+		plan.rival = found.RivalEpoch
 	}
 	if err != nil {
 		plan.Lost.IsIncomplete = true
@@ -65,6 +70,7 @@ func (f *Dir) planPendingRejoin() RejoinPlan {
 	plan := RejoinPlan{
 		Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)},
 		aside:   metadata.Aside(f.Path(CatalogDir)),
+		rival:   state.Rival,
 	}
 	if c := f.readComparison(); c != nil && c.Own.Epoch == state.After {
 		plan.Lost = c.Ahead
@@ -78,7 +84,7 @@ func (f *Dir) planPendingRejoin() RejoinPlan {
 
 // nextState returns the conditions on which the node rejoins once the operator has approved p.
 func (p RejoinPlan) nextState() State {
-	return State{MayRenewIdentity: true, LastChange: p.unreported}
+	return State{MayRenewIdentity: true, LastChange: p.unreported, Rival: p.rival}
 }
 
 // Rejoin carries out plan, and returns the directory that has the old metadata.
