@@ -158,7 +158,7 @@ func TestListSectionDeletesFirstAndWritesOnlyChanges(t *testing.T) {
 	writes := slices.DeleteFunc(store.calls, func(call string) bool {
 		return !strings.HasPrefix(call, "put") && !strings.HasPrefix(call, "delete")
 	})
-	if want := []string{"delete a", "delete c", "put d", "put e"}; !slices.Equal(writes, want) {
+	if want := []string{"delete a", "delete c", "put e", "put d"}; !slices.Equal(writes, want) {
 		t.Errorf("Apply stages %q, want %q", writes, want)
 	}
 	if got, want := formatHooks(t, store), "{b 1s hunter2}{d 2s }{e 0s }"; got != want {
@@ -212,5 +212,13 @@ func TestRevisionOfLinesStaysAsReleased(t *testing.T) {
 	const want = "911169ddaaf1" // printf 'a\nb\n' | sha256sum
 	if got := settings.RevisionOf([]string{"a", "b"}); got != want {
 		t.Errorf("the revision of the lines a and b is %s, want %s", got, want)
+	}
+}
+
+func TestLimitNamesTheFirstEntryBeyondIt(t *testing.T) {
+	text := "hooks: [{name: u}, {name: v}, {name: w}, {name: x}, {name: y}, {name: b}, {name: z}]"
+	_, _, err := newHookDocument(newStore()).Apply(t.Context(), []byte(text), settings.ApplyOptions{})
+	if err == nil || !strings.Contains(err.Error(), "hooks[5]") {
+		t.Errorf("seven hooks with a limit of five give %v, want a refusal of hooks[5]", err)
 	}
 }
