@@ -88,6 +88,7 @@ func (s *server) listMachines(w http.ResponseWriter, r *http.Request) error {
 		})
 		for i := range list.Images {
 			list.Images[i].Machines = nil
+			list.Images[i].Pods = nil
 		}
 	}
 	list.Machines, list.Images = emptyIfNil(list.Machines), emptyIfNil(list.Images)

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 )
@@ -62,6 +63,7 @@ func (n *Node) openMachines() *running.Service {
 			return found.Holders, err
 		},
 		ReadManifest:   n.readManifestBlob,
+		FindRepository: n.findRepositoryOfManifest,
 		CheckUnblocked: n.blocks.CheckManifest,
 		BlocksRevision: n.blocks.Revision,
 		Capacity:       n.estimateCapacity,
@@ -70,6 +72,19 @@ func (n *Node) openMachines() *running.Service {
 		Now:            time.Now,
 		Log:            n.log,
 	})
+}
+
+// findRepositoryOfManifest implements running.Config.FindRepository. After a failed read, the manifest counts as unknown.
+func (n *Node) findRepositoryOfManifest(d digest.Digest) (found string) {
+	_ = n.catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.VisitManifestsUsing(d, func(repo string, manifest digest.Digest) (bool, error) {
+			if manifest == d {
+				found = repo
+			}
+			return found == "", nil
+		})
+	})
+	return found
 }
 
 // estimateCapacity implements running.Config.Capacity. It assumes that the members' disks are in proportion to their weights.

@@ -18,12 +18,22 @@ const (
 	MachineUsesMesh     = "yes"     // a pull through the machine's runtime has reached the mesh
 	MachineBypassesMesh = "no"      // such a pull has failed, or the runtime cannot be configured
 	MachineUnknown      = "unknown" // the files are written, but the agent cannot reach the runtime
+	// MachineSilent says that the agent cannot list the pods, so its images may be outdated. A MachineStatus shows it as
+	// MachineUnknown. Earlier versions refuse such a report, so the machine is silent for them too.
+	MachineSilent = "silent"
 )
 
 // The values of RunningImage.State.
 const (
 	ContainerReady   = "ready"   // it has been ready for 30 seconds
 	ContainerUnready = "unready" // it starts, crashes, or fails its readiness probe
+)
+
+// The values of RunningImage.Phase.
+const (
+	PodUnscheduled = "unscheduled" // the pod has no machine yet
+	PodTemplate    = "template"    // a CronJob will create the pod
+	PodEnded       = "ended"       // all pods with the image have ended; the mesh keeps it, but it does not run
 )
 
 // MachineReport is the report that the agent of one machine of a Kubernetes cluster sends to the mesh.
@@ -39,15 +49,23 @@ type MachineReport struct {
 
 // RunningImage is an image that a machine needs to start one of its pods again.
 type RunningImage struct {
-	Name     string        `json:"name"`               // as the pod spells it, such as nginx:1.27
-	Digest   digest.Digest `json:"digest,omitempty"`   // of the manifest or index that runs; empty before the first pull
+	Name string `json:"name"` // as the pod spells it, such as nginx:1.27
+	// Digest is that of the runtime's imageID, and empty before the first pull. It may be of any manifest or index under which the
+	// runtime has received the same image.
+	Digest   digest.Digest `json:"digest,omitempty"`
 	Platform string        `json:"platform,omitempty"` // of the machine, such as linux/arm64
-	// AliasDigest replaces Digest if the runtime knows the image under another repository, as after a promotion. The two
-	// manifests can differ, so it counts only if the repository of Name has it.
+	// AliasDigest replaces Digest if the imageID names another repository, and AliasName is that repository with its host.
 	AliasDigest digest.Digest `json:"aliasDigest,omitempty"`
+	AliasName   string        `json:"aliasName,omitempty"`
 	// State is the worst among the machine's containers with this image. It is empty if none is meant to stay ready, as for
 	// jobs, init containers and terminating pods, and if the agent does not report it.
 	State string `json:"state,omitempty"`
+	// Pod is NAMESPACE/NAME of one pod with this image and State, or of a CronJob. Phase is empty if it is on the machine, and
+	// has not ended.
+	Pod   string `json:"pod,omitempty"`
+	Phase string `json:"phase,omitempty"`
+	// NeverPulls says that all containers with the image have the imagePullPolicy Never, so the mesh need not have it.
+	NeverPulls bool `json:"neverPulls,omitempty"`
 }
 
 // ParseName splits Name as a container runtime does: a name without a host is one of Docker Hub. The Repo of name
@@ -105,6 +123,8 @@ type RunningImageStatus struct {
 	Held     bool     `json:"held"`
 	Cause    string   `json:"cause,omitempty"`    // why it is not held
 	Machines []string `json:"machines,omitempty"` // the first few that run it; only for administrators and auditors
+	// Pods describes the first few that have it, such as "pod shop/till-1 on n1"; only for administrators and auditors.
+	Pods []string `json:"pods,omitempty"`
 	// Blocked is the blocked manifest that runs: the image itself, or its platform.
 	Blocked digest.Digest `json:"blocked,omitempty"`
 }

@@ -75,6 +75,9 @@ type BlockRuns struct {
 	// Here says that machines of this mesh's own clusters run it, and Machines names the first few.
 	Here     bool     `json:"here,omitempty"`
 	Machines []string `json:"machines,omitempty"`
+	Pods     []string `json:"pods,omitempty"` // see RunningImageStatus.Pods
+	// UnknownHere says that a machine of this mesh's own clusters is silent, and may run it.
+	UnknownHere bool `json:"unknownHere,omitempty"`
 }
 
 // String returns a text such as "2 sites, unknown at 1 site", or "-".
@@ -85,6 +88,8 @@ func (r BlockRuns) String() string {
 	var parts []string
 	if r.Here {
 		parts = append(parts, "this mesh")
+	} else if r.UnknownHere {
+		parts = append(parts, "unknown in this mesh")
 	}
 	if r.Sites.Count > 0 {
 		parts = append(parts, Pluralize(r.Sites.Count, "site", "sites"))
@@ -105,16 +110,25 @@ type SiteRunningBlocked struct {
 	Reported time.Time `json:"reported"`
 	// Blocks has the digests of the centre's blocks. It is empty if only the site has the block.
 	Blocks []digest.Digest `json:"blocks,omitempty"`
+	Pods   []string        `json:"pods,omitempty"` // the first few; see RunningImageStatus.Pods
 }
 
-// DescribeImages returns the short digests of the blocks.
+// DescribeImages returns the short digests of the blocks, and the pods that have them.
 func (s SiteRunningBlocked) DescribeImages() string {
 	if len(s.Blocks) == 0 {
-		return "an image that the site blocks; flotilla machines there names it"
+		return "an image that the site blocks" + DescribePods(s.Pods) + "; flotilla machines there names it"
 	}
 	var names []string
 	for _, d := range s.Blocks {
 		names = append(names, ShortDigest(d))
 	}
-	return strings.Join(names, ", ")
+	return strings.Join(names, ", ") + DescribePods(s.Pods)
+}
+
+// DescribePods returns a text such as " in pod shop/till-1 on n1", to follow the name of an image. It is empty without pods.
+func DescribePods(pods []string) string {
+	if len(pods) == 0 {
+		return ""
+	}
+	return " in " + strings.Join(pods, ", ")
 }

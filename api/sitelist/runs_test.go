@@ -1,9 +1,11 @@
 package sitelist
 
 import (
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -119,5 +121,20 @@ func TestOnlyImagesAndMachinesInOrderLeaveTheProblemsAsTheyAre(t *testing.T) {
 	one := RunningSummary{Machines: 1, UsingMesh: 1}
 	if one.HasSameProblems(RunningSummary{}) || (RunningSummary{}).HasSameProblems(one) || !one.HasSameProblems(one) {
 		t.Error("the silence of the last machine is no new problem, want it to be one")
+	}
+}
+
+func TestRunDetailsAreShortPrintableAndAbsentFromAHealthyReport(t *testing.T) {
+	long := strings.Repeat("\x1b", 2*MaxMessageBytes)
+	details := RunDetails{Silence: long, BlockedPods: slices.Repeat([]string{long}, 9), Causes: []RunCause{{ID: long}}}
+	for _, id := range listRunIDs(2 * maxRunCauses) {
+		details.Causes = append(details.Causes, RunCause{ID: id, Text: long})
+	}
+
+	body, _ := json.Marshal(Report{RunDetails: details}.Trim())
+	healthy, _ := json.Marshal(Report{}.Trim())
+
+	if len(body) > 4<<10 || strings.Contains(string(body), "u001b") || strings.Contains(string(healthy), "runDetails") {
+		t.Errorf("the reports are %s and %s, want at most 4 KiB of printable text, and no details in the second", body, healthy)
 	}
 }

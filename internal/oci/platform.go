@@ -37,6 +37,26 @@ func ParsePlatform(text string) (p v1.Platform, ok bool) {
 	return p, PlatformName(&p) == text
 }
 
+// ListFallbackPlatforms returns what containerd takes, in this order, from an index that has no image for a machine's platform.
+func ListFallbackPlatforms(machine v1.Platform) (fallbacks []v1.Platform) {
+	switch machine.Architecture {
+	case "amd64":
+		fallbacks = append(fallbacks, v1.Platform{OS: machine.OS, Architecture: "386"})
+	case "arm64", "arm":
+		for _, variant := range []string{"v8", "v7", "v6", "v5"} {
+			if machine.Architecture == "arm64" || variant < machine.Variant {
+				fallbacks = append(fallbacks, v1.Platform{OS: machine.OS, Architecture: "arm", Variant: variant})
+			}
+		}
+
+		// An arm image without a variant needs v7.
+		if machine.Architecture == "arm64" || machine.Variant >= "v7" {
+			fallbacks = append(fallbacks, v1.Platform{OS: machine.OS, Architecture: "arm"})
+		}
+	}
+	return fallbacks
+}
+
 // PlatformFits reports whether an image for the platform has satisfies want. If want has no variant,
 // every variant fits. An arm64 image without a variant counts as v8.
 func PlatformFits(want v1.Platform, has *v1.Platform) bool {

@@ -26,8 +26,8 @@ type Config struct {
 	Members      *Confirmations
 	// ListReceived returns the blocks that site lists have brought. They change only with Settings.
 	ListReceived func() ([]admin.Block, error)
-	// ListRunning returns the blocked images that the mesh's own machines run.
-	ListRunning func(ctx context.Context) []admin.RunningImageStatus
+	// ListRunning returns the blocked images that the mesh's own machines run. isPartial says that others may run.
+	ListRunning func(ctx context.Context) (_ []admin.RunningImageStatus, isPartial bool)
 	// ReceivedRevision returns a log entry by which the mesh had all blocks of ListReceived.
 	ReceivedRevision func() uint64
 	// FindRollbacks fills in the image to which each tag of a new block can return.

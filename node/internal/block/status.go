@@ -51,7 +51,12 @@ func (s *Service) addOwnMachines(ctx context.Context, blocks []admin.Block) {
 	if len(blocks) == 0 {
 		return
 	}
-	for _, image := range s.cfg.ListRunning(ctx) {
+	images, isPartial := s.cfg.ListRunning(ctx)
+	for i := range blocks {
+		blocks[i].RunningAt.UnknownHere = isPartial
+	}
+
+	for _, image := range images {
 		for i := range blocks {
 			if !slices.Contains(blocks[i].Digests(), image.Blocked) {
 				continue
@@ -59,6 +64,7 @@ func (s *Service) addOwnMachines(ctx context.Context, blocks []admin.Block) {
 			at := &blocks[i].RunningAt
 			at.Here = true
 			at.Machines = slices.Compact(slices.Sorted(slices.Values(slices.Concat(at.Machines, image.Machines))))
+			at.Pods = slices.Compact(slices.Sorted(slices.Values(slices.Concat(at.Pods, image.Pods))))
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -23,6 +24,11 @@ const (
 	runsReportInterval = 15 * time.Minute
 	// runsSettleDelay is how long repeated good news waits, so that a pod which keeps crashing is not called ready again.
 	runsSettleDelay = 5 * time.Minute
+
+	// New details alone cause detailsReports after each change of the site's tags or blocks, and otherwise wait for the next
+	// report. They must last for detailsSettleDelay, which the stages of an ordinary rolling update do not.
+	detailsReports     = 3
+	detailsSettleDelay = 45 * time.Second
 )
 
 // runsReporter decides what each report says of the site's pods. It belongs to the goroutine of runReports.
@@ -32,9 +38,10 @@ const (
 type runsReporter struct {
 	site *Site
 
-	current      *sitelist.Runs // nil without agents
-	blocked      int            // see sitelist.RunningSummary.Blocked
-	basis        runsBasis      // of current
+	current      *sitelist.Runs      // nil without agents
+	details      sitelist.RunDetails // of current
+	blocked      int                 // see sitelist.RunningSummary.Blocked
+	basis        runsBasis           // of current
 	basisChanged time.Time
 	refreshed    time.Time
 	tags         map[sitelist.Name]tagSwitch
@@ -43,7 +50,14 @@ type runsReporter struct {
 	differsSince time.Time      // zero while current equals sent
 	isWanted     bool           // the centre has asked for the runs
 	isTold       map[runNews]bool
-	paidUntil    time.Time // when the average rate will have covered all reports
+	// mayRecover has the images that have not become ready since the site's last release. That may restart the pods of
+	// unchanged images too.
+	mayRecover map[string]bool
+	paidUntil  time.Time // when the average rate will have covered all reports
+
+	sentDetails      sitelist.RunDetails
+	detailsChanged   time.Time
+	detailsAllowance int // what is left of detailsReports
 }
 
 // runsBasis changes with the site's tags and blocks. No report may combine new ones with earlier runs.
@@ -61,12 +75,12 @@ type tagSwitch struct {
 
 // runNews is a state of an image. It is news once after each switch of a tag to that image.
 type runNews struct {
-	id      string
-	isReady bool
+	id    string
+	state admin.RunState
 }
 
 func newRunsReporter(site *Site) *runsReporter {
-	return &runsReporter{site: site, isTold: map[runNews]bool{}}
+	return &runsReporter{site: site, isTold: map[runNews]bool{}, mayRecover: map[string]bool{}}
 }
 
 // refresh looks at the containers if that is due, and corrects the report's count of blocked images. The rest of that summary
@@ -80,7 +94,11 @@ func (r *runsReporter) refresh(ctx context.Context, report *sitelist.Report) {
 		directives: report.Directives,
 		ledger:     r.site.cfg.Applier.cfg.Ledger.Revision(),
 	}
+	if basis.complete != r.basis.complete {
+		r.noteRelease()
+	}
 	if basis != r.basis {
+		r.detailsAllowance = detailsReports
 		r.basis = basis
 		r.basisChanged = time.Now()
 		r.refreshed = time.Time{}
@@ -92,17 +110,19 @@ func (r *runsReporter) refresh(ctx context.Context, report *sitelist.Report) {
 	}
 	if time.Since(r.refreshed) >= r.site.scale(interval) {
 		r.refreshed = time.Now()
-		r.setCurrent(r.findRuns(ctx))
+		runs, details := r.findRuns(ctx)
+		r.setCurrent(runs)
+		r.setDetails(details)
 	}
 	if r.current != nil {
 		report.Running.Blocked = r.blocked
 	}
 }
 
-func (r *runsReporter) findRuns(ctx context.Context) *sitelist.Runs {
+func (r *runsReporter) findRuns(ctx context.Context) (*sitelist.Runs, sitelist.RunDetails) {
 	containers, hasAgents := r.site.cfg.ListContainers(ctx)
 	if !hasAgents {
-		return nil
+		return nil, sitelist.RunDetails{}
 	}
 	r.blocked = len(containers.Blocked)
 
@@ -113,24 +133,35 @@ func (r *runsReporter) findRuns(ctx context.Context) *sitelist.Runs {
 	served, err := r.site.readServedTags(func(repo string) bool { return hasPods[repo] })
 	if err != nil {
 		r.site.cfg.Log.Debug("cannot tell which images are ready", "error", err)
-		containers.IsPartial = true
+		containers.Silence = "the site cannot read its tags"
 	}
 	r.noteSwitches(served)
-	return new(judgeRuns(containers, served))
+	runs, details := judgeRuns(containers, served)
+	return &runs, details
+}
+
+// noteRelease makes the next failure and the next recovery of each image news.
+func (r *runsReporter) noteRelease() {
+	for _, tag := range r.tags {
+		id := sitelist.RunID(tag.digest)
+		r.mayRecover[id] = true
+		delete(r.isTold, runNews{id, admin.RunUnready})
+	}
 }
 
 // noteSwitches sets servedTag.switched, and makes the states of each switched image news again.
 func (r *runsReporter) noteSwitches(served map[string][]servedTag) {
 	seen := map[sitelist.Name]tagSwitch{}
 	isServed := map[string]bool{}
+	hasSwitch := false
 	for _, tags := range served {
 		for i, tag := range tags {
 			id := sitelist.RunID(tag.digest)
 			last, isKnown := r.tags[tag.Name]
 			if isKnown && last.digest != tag.digest {
 				last.at = r.basisChanged
-				delete(r.isTold, runNews{id, true})
-				delete(r.isTold, runNews{id, false})
+				maps.DeleteFunc(r.isTold, func(news runNews, _ bool) bool { return news.id == id })
+				hasSwitch = true
 			}
 			tags[i].switched = last.at
 			seen[tag.Name] = tagSwitch{tag.digest, last.at}
@@ -147,6 +178,10 @@ func (r *runsReporter) noteSwitches(served map[string][]servedTag) {
 		}
 	}
 	r.tags = seen
+	if hasSwitch {
+		r.noteRelease()
+	}
+	maps.DeleteFunc(r.mayRecover, func(id string, _ bool) bool { return !isServed[id] })
 	maps.DeleteFunc(r.isTold, func(news runNews, _ bool) bool { return !isServed[news.id] })
 }
 
@@ -156,6 +191,13 @@ func (r *runsReporter) setCurrent(runs *sitelist.Runs) {
 		r.differsSince = time.Time{}
 	} else if r.differsSince.IsZero() {
 		r.differsSince = time.Now()
+	}
+}
+
+func (r *runsReporter) setDetails(details sitelist.RunDetails) {
+	if !details.Equal(r.details) {
+		r.details = details
+		r.detailsChanged = time.Now()
 	}
 }
 
@@ -171,17 +213,25 @@ func listRunNews(runs *sitelist.Runs) (news []runNews) {
 		return nil
 	}
 	for _, id := range runs.Ready {
-		news = append(news, runNews{id, true})
+		news = append(news, runNews{id, admin.RunReady})
 	}
 	for _, id := range runs.Unready {
-		news = append(news, runNews{id, false})
+		news = append(news, runNews{id, admin.RunUnready})
+	}
+	for _, id := range runs.Unknown {
+		news = append(news, runNews{id, admin.RunUnknown})
 	}
 	return news
 }
 
-// hasFirstNews reports whether an image has a state for the first time since its release.
+// hasFirstNews reports whether an image has a state for the first time since a release.
 func (r *runsReporter) hasFirstNews() bool {
-	return slices.ContainsFunc(listRunNews(r.current), func(news runNews) bool { return !r.isTold[news] })
+	return slices.ContainsFunc(listRunNews(r.current), r.isFirst)
+}
+
+func (r *runsReporter) isFirst(news runNews) bool {
+	isRecovery := news.state == admin.RunReady && r.sent != nil && !slices.Contains(r.sent.Ready, news.id)
+	return !r.isTold[news] || (isRecovery && r.mayRecover[news.id])
 }
 
 // hasBadNews reports whether the centre takes an image for ready that is not, or is wrong about the blocked ones.
@@ -193,8 +243,21 @@ func (r *runsReporter) hasBadNews() bool {
 	return slices.ContainsFunc(r.sent.Ready, isLost) || !slices.Equal(r.sent.Blocked, r.current.Blocked)
 }
 
-// needsReport reports whether the runs are worth a report of their own.
-func (r *runsReporter) needsReport() bool {
+// needsReport reports whether the runs or their details are worth a report of their own.
+func (r *runsReporter) needsReport() bool { return r.areRunsDue() || r.areDetailsDue() }
+
+// areDetailsDue ignores details that have ended, because those go with the good news.
+func (r *runsReporter) areDetailsDue() bool {
+	// Until it hears of that, the centre keeps the blocked images from before the site's restart.
+	if r.sentDetails.AwaitsAgents && !r.details.AwaitsAgents {
+		return true
+	}
+
+	isSettled := time.Since(r.detailsChanged) >= r.site.scale(detailsSettleDelay)
+	return r.detailsAllowance > 0 && isSettled && !r.details.IsZero() && !r.details.Equal(r.sentDetails)
+}
+
+func (r *runsReporter) areRunsDue() bool {
 	debt := time.Until(r.paidUntil)
 	switch {
 	case r.isWanted:
@@ -212,6 +275,7 @@ func (r *runsReporter) needsReport() bool {
 // addTo adds the hash of the runs to a report, and the runs themselves unless the centre has them.
 func (r *runsReporter) addTo(report *sitelist.Report) {
 	report.RunsHash = hashRuns(r.current)
+	report.RunDetails = r.details
 	if r.isWanted || !r.differsSince.IsZero() {
 		report.Runs = r.current
 	}
@@ -219,17 +283,22 @@ func (r *runsReporter) addTo(report *sitelist.Report) {
 
 // recordResponse notes that a report from addTo has arrived, and charges it if the runs have caused it.
 func (r *runsReporter) recordResponse(report sitelist.Report, response sitelist.ReportResponse) {
-	if r.needsReport() && !r.isWanted && !r.hasFirstNews() {
+	if r.areDetailsDue() {
+		r.detailsAllowance--
+	}
+	if r.areRunsDue() && !r.isWanted && !r.hasFirstNews() {
 		r.paidUntil = time.Now().Add(max(0, time.Until(r.paidUntil)) + r.site.scale(runsReportInterval))
 	}
 	for _, news := range listRunNews(r.current) {
 		// The first failure of an image that was ready is news too, although its pods were unready while they started.
-		if news.isReady && !r.isTold[news] {
-			delete(r.isTold, runNews{news.id, false})
+		if news.state == admin.RunReady && r.isFirst(news) {
+			delete(r.isTold, runNews{news.id, admin.RunUnready})
+			delete(r.mayRecover, news.id)
 		}
 		r.isTold[news] = true
 	}
 	r.sent = r.current
+	r.sentDetails = r.details
 	r.differsSince = time.Time{}
 	r.isWanted = response.WantsRuns && report.Runs == nil
 }

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -23,11 +24,22 @@ type servedTag struct {
 	switched time.Time
 }
 
-// isRunBy reports whether container c is known to have the tag's image.
+// isRunBy reports whether container c has the tag's image.
 func (t servedTag) isRunBy(c running.Container) bool { return runsImage(c, t.digest, t.platforms) }
 
 func runsImage(c running.Container, d digest.Digest, platforms []digest.Digest) bool {
-	return len(c.Manifests) > 0 && (slices.Contains(c.Manifests, d) || slices.Contains(platforms, c.Manifests[0]))
+	isPlatform := func(m digest.Digest) bool { return slices.Contains(platforms, m) }
+	switch {
+	case len(c.Manifests) == 0:
+		return false
+	case slices.Contains(c.Manifests, d):
+		return true
+	case c.Evidence == running.ByRuntime:
+		return slices.ContainsFunc(c.Manifests, isPlatform)
+	}
+
+	// A pod that names another index is of another release, even if that has the same image.
+	return isPlatform(c.Manifests[0])
 }
 
 // readServedTags returns the listed tags of some repositories that name an image here, by repository.
@@ -84,30 +96,22 @@ func addPlatforms(view *metadata.TagView, byRepo map[string][]servedTag) error {
 	return nil
 }
 
+// verdict is the state of an image, with the reason unless it is ready or absent.
+type verdict struct {
+	state      admin.RunState
+	cause      string
+	isImported bool
+}
+
 // judgeRuns compares the containers with the served tags of each repository.
-func judgeRuns(containers running.Containers, served map[string][]servedTag) sitelist.Runs {
-	byRepo := map[string][]running.Container{}
-	for _, c := range containers.All {
-		byRepo[c.Repo] = append(byRepo[c.Repo], c)
-	}
-
-	// An image may have several tags, and the worst of their states counts.
-	states := map[string]admin.RunState{}
-	for repo, tags := range served {
-		pods := repositoryPods{tags: tags, containers: byRepo[repo], blocked: containers.Blocked}
-		pods.hasUnlisted = slices.ContainsFunc(pods.containers, pods.isUnlisted)
-		for _, tag := range tags {
-			id := sitelist.RunID(tag.digest)
-			states[id] = chooseWorse(states[id], pods.judgeTag(tag))
-		}
-	}
-
-	runs := sitelist.Runs{IsPartial: containers.IsPartial}
-	for id, state := range states {
-		switch {
+func judgeRuns(containers running.Containers, served map[string][]servedTag) (sitelist.Runs, sitelist.RunDetails) {
+	verdicts := judgeImages(containers, served)
+	runs := sitelist.Runs{IsPartial: containers.Silence != ""}
+	for _, id := range slices.Sorted(maps.Keys(verdicts)) {
+		switch state := verdicts[id].state; {
 		case state == admin.RunUnready:
 			runs.Unready = append(runs.Unready, id)
-		case containers.IsPartial:
+		case runs.IsPartial:
 		case state == admin.RunReady:
 			runs.Ready = append(runs.Ready, id)
 		case state == admin.RunUnknown:
@@ -117,77 +121,124 @@ func judgeRuns(containers running.Containers, served map[string][]servedTag) sit
 	for _, d := range containers.Blocked {
 		runs.Blocked = append(runs.Blocked, sitelist.RunID(d))
 	}
-	return runs.Limit()
+
+	details := sitelist.RunDetails{
+		Silence: containers.Silence, BlockedPods: containers.BlockedPods, AwaitsAgents: containers.AwaitsAgents,
+	}
+	for _, id := range slices.Concat(runs.Unready, runs.Unknown) {
+		details.Causes = append(details.Causes, sitelist.RunCause{ID: id, Text: verdicts[id].cause, IsImported: verdicts[id].isImported})
+	}
+	return runs.Limit(), details.Trim()
 }
 
-func chooseWorse(a, b admin.RunState) admin.RunState {
-	order := []admin.RunState{admin.RunAbsent, admin.RunReady, admin.RunUnknown, admin.RunUnready}
-	if slices.Index(order, a) > slices.Index(order, b) {
-		return a
+// judgeImages returns the verdicts by sitelist.RunID. An image may have several tags, and the worst of their states counts.
+func judgeImages(containers running.Containers, served map[string][]servedTag) map[string]verdict {
+	byRepo := map[string][]running.Container{}
+	for _, c := range containers.All {
+		byRepo[c.Repo] = append(byRepo[c.Repo], c)
 	}
-	return b
+
+	verdicts := map[string]verdict{}
+	for _, repo := range slices.Sorted(maps.Keys(served)) {
+		pods := repositoryPods{tags: served[repo], containers: byRepo[repo], blocked: containers.Blocked}
+		for _, c := range pods.containers {
+			if pods.isUnlisted(c) {
+				pods.unlisted = append(pods.unlisted, c)
+			}
+		}
+		for _, tag := range pods.tags {
+			id := sitelist.RunID(tag.digest)
+			verdicts[id] = chooseWorse(verdicts[id], pods.judgeTag(tag))
+		}
+	}
+	return verdicts
+}
+
+// chooseWorse returns a if both are equally bad.
+func chooseWorse(a, b verdict) verdict {
+	order := []admin.RunState{admin.RunAbsent, admin.RunReady, admin.RunUnknown, admin.RunUnready}
+	isLessCertain := a.state == b.state && a.isImported && !b.isImported
+	if slices.Index(order, b.state) > slices.Index(order, a.state) || isLessCertain {
+		return b
+	}
+	return a
 }
 
 // repositoryPods has the served tags and the containers of one repository.
 type repositoryPods struct {
-	tags        []servedTag
-	containers  []running.Container
-	blocked     []digest.Digest
-	hasUnlisted bool // a container has an image that none of the tags names
+	tags       []servedTag
+	containers []running.Container
+	unlisted   []running.Container // those with an image that none of the tags names
+	blocked    []digest.Digest
 }
 
 func (p repositoryPods) isUnlisted(c running.Container) bool {
 	return len(c.Manifests) > 0 && !slices.ContainsFunc(p.tags, func(t servedTag) bool { return t.isRunBy(c) })
 }
 
-func (p repositoryPods) judgeTag(tag servedTag) admin.RunState {
-	state := admin.RunAbsent
+func (p repositoryPods) judgeTag(tag servedTag) verdict {
+	// The tag's own containers come first, because they are why an earlier pod stays.
+	worst := verdict{state: admin.RunAbsent}
+	var others []running.Container
 	for _, c := range p.containers {
-		state = chooseWorse(state, p.judgeContainer(tag, c))
+		if tag.isRunBy(c) || (len(c.Manifests) == 0 && c.Tag == tag.Tag) {
+			worst = chooseWorse(worst, judgeContainer(tag, c))
+		} else if len(c.Manifests) > 0 {
+			others = append(others, c)
+		}
+	}
+
+	hasPods := worst.state != admin.RunAbsent
+	for _, c := range others {
+		if p.isReplacedBy(tag, c, hasPods) {
+			worst = chooseWorse(worst, judgeEarlier(c))
+		}
 	}
 
 	// A version tag has no previous image. Its predecessor leaves the list, and may be all that runs.
-	if state == admin.RunAbsent && p.hasUnlisted {
-		return admin.RunUnready
+	if worst.state == admin.RunAbsent && len(p.unlisted) > 0 {
+		return judgeEarlier(p.unlisted[0])
 	}
-	return state
+	return worst
 }
 
-// judgeContainer returns what one container says about a tag's image. RunAbsent means nothing.
-func (p repositoryPods) judgeContainer(tag servedTag, c running.Container) admin.RunState {
-	hasNoDigest := len(c.Manifests) == 0
+func judgeEarlier(c running.Container) verdict {
+	return verdict{state: admin.RunUnready, cause: c.Pod + " still has an earlier image"}
+}
+
+// judgeContainer returns what a container with the tag's image says about it.
+func judgeContainer(tag servedTag, c running.Container) verdict {
 	switch {
-	case hasNoDigest && c.Tag != tag.Tag:
-		return admin.RunAbsent
-	case !hasNoDigest && !tag.isRunBy(c):
-		if p.isReplacedBy(tag, c) {
-			return admin.RunUnready
-		}
-		return admin.RunAbsent
 	case c.State == admin.ContainerUnready:
-		return admin.RunUnready
-	case hasNoDigest, c.State == "":
-		return admin.RunUnknown
+		return verdict{state: admin.RunUnready, cause: "a container is not ready in " + c.Pod}
+	case c.State == "":
+		return verdict{state: admin.RunUnknown, cause: "the agent does not say whether " + c.Pod + " is ready; see its log"}
+	case c.Evidence == running.Assumed:
+		cause := "the image was imported, not pulled: " + c.Pod + " has no digest that the site knows"
+		return verdict{state: admin.RunUnknown, cause: cause, isImported: true}
 	case c.Reported.Before(tag.switched):
 		// After a rollback, the image may have been ready before the release that was rolled back.
-		return admin.RunUnknown
+		return verdict{state: admin.RunUnknown, cause: "the last report of " + c.Pod + " is from before the release"}
 	}
-	return admin.RunReady
+	return verdict{state: admin.RunReady}
 }
 
-// isReplacedBy reports whether the tag's image should take the place of the other image that container c has.
-func (p repositoryPods) isReplacedBy(tag servedTag, c running.Container) bool {
+// isReplacedBy reports whether the tag's image should take the place of the other image that container c has. hasPods says
+// that some containers have the tag's image already.
+func (p repositoryPods) isReplacedBy(tag servedTag, c running.Container, hasPods bool) bool {
 	// After a recall, the ledger has no previous image.
 	isBlocked := slices.ContainsFunc(c.Manifests, func(d digest.Digest) bool { return slices.Contains(p.blocked, d) })
 	if isBlocked || c.Tag == tag.Tag {
 		return true
 	}
 
-	// The ledger knows only one previous image, but a rolling update may have left a pod of any earlier release.
-	if c.Tag == "" && p.isUnlisted(c) {
-		return true
+	hasPrevious := runsImage(c, tag.previous, tag.previousPlatforms)
+	if p.isUnlisted(c) {
+		// The ledger knows only one previous image, but a rolling update may have left a pod of any earlier release.
+		return c.Tag == "" || hasPrevious
 	}
 
+	// Another tag names the image, as stable does during a canary. Only pods of both show that the site is updating to this tag.
 	followsOtherTag := slices.ContainsFunc(p.tags, func(other servedTag) bool { return other.Tag == c.Tag && other.isRunBy(c) })
-	return !followsOtherTag && runsImage(c, tag.previous, tag.previousPlatforms)
+	return hasPrevious && hasPods && !followsOtherTag
 }

@@ -2,9 +2,11 @@ package edge
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -160,10 +162,10 @@ func TestTheWorstTagOfAnImageGivesItsState(t *testing.T) {
 			sitelist.Runs{Unready: runIDsOf("2", "3"), Blocked: runIDsOf("bad")},
 		},
 		"a failure beside a silent machine": {
-			running.Containers{All: pods{pod("x", unready), pod("z", "")}, IsPartial: true}, sitelist.Runs{Unready: two, IsPartial: true},
+			running.Containers{All: pods{pod("x", unready), pod("z", "")}, Silence: "n2 is off"}, sitelist.Runs{Unready: two, IsPartial: true},
 		},
 	} {
-		if got := judgeRuns(row.containers, served); got.ComputeHash() != row.want.ComputeHash() {
+		if got, _ := judgeRuns(row.containers, served); got.ComputeHash() != row.want.ComputeHash() {
 			t.Errorf("%s: the runs are %+v, want %+v", name, got, row.want)
 		}
 	}
@@ -312,7 +314,7 @@ func TestWhatTheAllowanceOfRunsPaysFor(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
 				r := newRunsReporter(NewSite(SiteConfig{}))
-				r.isTold = map[runNews]bool{{"a", true}: true, {"a", false}: true}
+				r.isTold = map[runNews]bool{{"a", admin.RunReady}: true, {"a", admin.RunUnready}: true}
 				r.sent = row.sent
 				r.isWanted = row.isWanted
 				r.paidUntil = time.Now().Add(row.debt)
@@ -409,6 +411,56 @@ func TestADamagedImageIsNotTakenForOneWithoutPlatforms(t *testing.T) {
 
 		if err == nil {
 			m.t.Error("reading its platforms succeeds, want an error")
+		}
+	})
+}
+
+func TestAfterAReleaseTheFirstRecoveryOfAnUnchangedImageIsNews(t *testing.T) {
+	runAtPodSite(t, func(t *testing.T, s *podSite) {
+		s.applyInTurn("a:pay=1 a:till=2")
+		s.runReady("1", "2")
+		s.expectRuns("at first", sitelist.Runs{Ready: runIDsOf("1", "2")})
+		s.reporter.reportIfNeeded(*s.reporter.current)
+		s.applyInTurn("a:pay=1 a:till=3")
+		s.expectRuns("after the release", sitelist.Runs{Unready: runIDsOf("1", "3")})
+		s.reporter.paidUntil = time.Now().Add(24 * time.Hour)
+
+		for _, step := range []struct {
+			what, ready, unready string
+			isReport             bool
+		}{
+			{"the new image starts", "1", "3", true},
+			{"the unchanged one restarts", "", "1 3", true},
+			{"the new one is ready", "3", "1", true},
+			{"the unchanged one is ready", "1 3", "", true},
+			{"it crashes", "3", "1", true},
+			{"it is ready a second time", "1 3", "", false},
+		} {
+			runs := sitelist.Runs{Ready: runIDsOf(strings.Fields(step.ready)...), Unready: runIDsOf(strings.Fields(step.unready)...)}
+			if got := s.reporter.reportIfNeeded(runs); got != step.isReport {
+				t.Errorf("%s: a report is due: %t, want %t", step.what, got, step.isReport)
+			}
+		}
+	})
+}
+
+func TestNewNamesOfPodsCauseOnlyAFewReports(t *testing.T) {
+	runAtPodSite(t, func(t *testing.T, s *podSite) {
+		s.applyInTurn("a:v=1")
+		s.runReady("1")
+		s.containers.All[0].State = admin.ContainerUnready
+		s.expectRuns("at first", sitelist.Runs{Unready: runIDsOf("1")})
+		s.reporter.reportIfNeeded(*s.reporter.current)
+
+		for i := range 2 * detailsReports {
+			s.containers.All[0].Pod = fmt.Sprint("pod ", i)
+			s.expectRuns("with another pod", *s.reporter.current)
+			isEarly := s.reporter.needsReport()
+			time.Sleep(detailsSettleDelay)
+
+			if got, want := s.reporter.reportIfNeeded(*s.reporter.current), i < detailsReports; got != want || isEarly {
+				t.Errorf("pod %d causes a report at once: %t, and later: %t; want false and %t", i, isEarly, got, want)
+			}
 		}
 	})
 }

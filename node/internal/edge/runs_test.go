@@ -3,6 +3,7 @@ package edge
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,7 +26,11 @@ func TestStateOfAServedImage(t *testing.T) {
 		return digests
 	}
 	pod := func(tag, state string, manifests ...string) running.Container {
-		return running.Container{Repo: "till", Tag: tag, Manifests: list(manifests...), State: state, Reported: now}
+		return running.Container{Repo: "till", Tag: tag, Manifests: list(manifests...), State: state, Pod: "pod p on n1", Reported: now}
+	}
+	with := func(evidence running.Evidence, c running.Container) running.Container {
+		c.Evidence = evidence
+		return c
 	}
 	served := map[string][]servedTag{"till": {
 		{
@@ -50,11 +55,16 @@ func TestStateOfAServedImage(t *testing.T) {
 		"the runtime names the platform":     {pods: pods{pod("", ready, "v2 amd64")}, want: admin.RunReady},
 		"the runtime names an index above":   {pods: pods{pod("", ready, "index", "v2")}, want: admin.RunReady},
 		"a platform that both releases have": {pods: pods{pod("", ready, "shared")}, want: admin.RunReady},
-		"the previous index with that one":   {pods: pods{pod("", ready, "v1", "shared")}, want: admin.RunUnready},
+		"the previous index with that one":   {pods: pods{good, pod("", ready, "v1", "shared")}, want: admin.RunUnready},
 		"one container crashes":              {pods: pods{good, pod("", unready, "v2")}, want: admin.RunUnready},
 		"one pod cannot pull the tag":        {pods: pods{good, pod("canary", unready)}, want: admin.RunUnready},
 		"one pod cannot pull another tag":    {pods: pods{good, pod("v9", unready)}, want: admin.RunReady},
-		"ready without a digest":             {pods: pods{pod("canary", ready)}, want: admin.RunUnknown},
+		"an imported image":                  {pods: pods{with(running.Assumed, pod("canary", ready, "v2"))}, want: admin.RunUnknown},
+		"an unscheduled pod, by another tag": {pods: pods{good, with(running.Assumed, pod("2.0", unready, "v2"))}, want: admin.RunUnready},
+		"another repository's index":         {pods: pods{with(running.ByRuntime, pod("2.0", ready, "web", "v2 amd64"))}, want: admin.RunReady},
+		"only the digest of another ring":    {pods: pods{pod("", ready, "v1")}, want: admin.RunAbsent},
+		"only that ring, and it crashes":     {pods: pods{pod("", unready, "v1")}, want: admin.RunAbsent},
+		"only that ring, by a version tag":   {pods: pods{pod("1.0", ready, "v1")}, want: admin.RunAbsent},
 		"an older agent":                     {pods: pods{good, pod("", "", "v2")}, want: admin.RunUnknown},
 		"a report from before the switch":    {pods: pods{stale}, want: admin.RunUnknown},
 		"a silent machine":                   {pods: pods{good}, isPartial: true, want: admin.RunAbsent},
@@ -70,12 +80,20 @@ func TestStateOfAServedImage(t *testing.T) {
 		"only an unlisted tag":               {pods: pods{pod("v0", ready, "v0")}, want: admin.RunUnready},
 		"only another tag":                   {pods: pods{pod("stable", ready, "v1")}, want: admin.RunAbsent},
 	} {
-		runs := judgeRuns(running.Containers{All: row.pods, IsPartial: row.isPartial, Blocked: list("blocked")}, served)
+		containers := running.Containers{All: row.pods, Blocked: list("blocked")}
+		if row.isPartial {
+			containers.Silence = "n2 is off"
+		}
+		runs, details := judgeRuns(containers, served)
+		cause := details.FindCause(sitelist.RunID(digest.FromString("v2")))
 		got := admin.RunAbsent
 		for state, ids := range map[admin.RunState][]string{admin.RunReady: runs.Ready, admin.RunUnready: runs.Unready, admin.RunUnknown: runs.Unknown} {
 			if slices.Contains(ids, sitelist.RunID(digest.FromString("v2"))) {
 				got = state
 			}
+		}
+		if hasCause := got == admin.RunUnready || got == admin.RunUnknown; strings.Contains(cause.Text, "pod p on n1") != hasCause {
+			t.Errorf("%s: the image is %s because %q, want the pod named: %t", name, got, cause.Text, hasCause)
 		}
 		if got != row.want || runs.IsPartial != row.isPartial {
 			t.Errorf("%s: the image is %s in %+v, want %s", name, got, runs, row.want)

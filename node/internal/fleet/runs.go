@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -106,13 +107,14 @@ func (v *siteView) judgeRun(d digest.Digest) (state admin.RunState, why string) 
 	}
 	runs := v.known.Report.Runs
 	id := sitelist.RunID(d)
+	details := v.known.Report.RunDetails
 	switch {
 	case slices.Contains(runs.Unready, id):
-		return admin.RunUnready, "a container is not ready, or a pod still has an earlier image"
+		return admin.RunUnready, cmp.Or(details.FindCause(id).Text, "a container is not ready, or a pod still has an earlier image")
 	case runs.IsPartial:
-		return admin.RunUnknown, "one of its Kubernetes nodes does not report"
+		return admin.RunUnknown, cmp.Or(details.Silence, "one of its Kubernetes nodes does not report")
 	case slices.Contains(runs.Unknown, id):
-		return admin.RunUnknown, "an agent has not reported whether the image is ready; it may need an upgrade"
+		return admin.RunUnknown, cmp.Or(details.FindCause(id).Text, "an agent has not reported whether the image is ready; see its log")
 	case slices.Contains(runs.Ready, id):
 		return admin.RunReady, ""
 	case runs.Omitted > 0:
@@ -158,7 +160,7 @@ func (r releaseRuns) judgeSite(v *siteView) admin.RunState {
 }
 
 // judgeRelease returns the worst state among images. One without pods, such as a chart, does not count, unless another
-// version of it runs.
+// version of it runs: the site then follows another ring, or has yet to deploy the release.
 func (v *siteView) judgeRelease(images []sitelist.Image) admin.RunState {
 	isFound := map[admin.RunState]bool{}
 	isRepoReady := map[string]bool{}
@@ -171,17 +173,21 @@ func (v *siteView) judgeRelease(images []sitelist.Image) admin.RunState {
 			withoutPods = append(withoutPods, image.Repo)
 		}
 	}
+	runsOtherVersion := false
 	for _, other := range v.list.content.images {
 		if !isRepoReady[other.Repo] && slices.Contains(withoutPods, other.Repo) {
 			state, _ := v.judgeRun(other.Digest)
-			isFound[admin.RunUnready] = isFound[admin.RunUnready] || state != admin.RunAbsent
+			runsOtherVersion = runsOtherVersion || state != admin.RunAbsent
 		}
 	}
 
-	for _, state := range []admin.RunState{admin.RunUnready, admin.RunUnknown, admin.RunReady} {
-		if isFound[state] {
-			return state
-		}
+	switch {
+	case isFound[admin.RunUnready]:
+		return admin.RunUnready
+	case isFound[admin.RunUnknown]:
+		return admin.RunUnknown
+	case isFound[admin.RunReady] && !runsOtherVersion:
+		return admin.RunReady
 	}
 	return admin.RunAbsent
 }

@@ -16,6 +16,12 @@ const unstoredDelayIntervals = 4
 // noteRunningProblems sets what o keeps of a new report about blocked and unstored images. before is from the previous report.
 func (o *observation) noteRunningProblems(before *observation) {
 	switch {
+	case o.Report.RunDetails.AwaitsAgents && len(before.BlockedRuns) > 0:
+		known := sitelist.Runs{Blocked: before.BlockedRuns}
+		if o.Report.Runs != nil {
+			known.Blocked = slices.Concat(known.Blocked, o.Report.Runs.Blocked)
+		}
+		o.BlockedRuns = known.Limit().Blocked
 	case o.Report.Runs != nil:
 		o.BlockedRuns = o.Report.Runs.Blocked
 	case o.Report.Running.Blocked > 0: // the site sends its Runs next
@@ -88,7 +94,7 @@ func (v *siteView) describeRunningBlocked(blocks []sitelist.Block, indexes []int
 	if len(indexes) == 0 && v.known.Report.Running.Blocked == 0 {
 		return nil
 	}
-	site := &admin.SiteRunningBlocked{Name: v.site.name, Reported: v.known.Reported}
+	site := &admin.SiteRunningBlocked{Name: v.site.name, Reported: v.known.Reported, Pods: v.known.Report.RunDetails.BlockedPods}
 	site.State, _ = v.state()
 	for _, i := range indexes {
 		site.Blocks = append(site.Blocks, blocks[i].Digest)
@@ -111,7 +117,28 @@ func (e *evaluation) listRunningBlocked(sites []siteView) (running []admin.SiteR
 // namesAllBlockedRuns reports whether findRunning would find any of the blocks that the site has confirmed.
 func (v *siteView) namesAllBlockedRuns() bool {
 	report := &v.known.Report
-	return v.explainUnknownRuns() == "" && !report.Runs.IsPartial && report.Runs.Omitted == 0
+	if v.explainUnknownRuns() != "" || report.Runs.IsPartial || report.Runs.Omitted > 0 {
+		return false
+	}
+
+	// An agent of the previous version that cannot list the pods repeats its last list without states.
+	lacksState := func(id string) bool { return !report.RunDetails.FindCause(id).IsImported }
+	return !slices.ContainsFunc(report.Runs.Unknown, lacksState)
+}
+
+// listImportedRepos returns the repositories of which the site runs an imported image. That may be any of their images.
+func (v *siteView) listImportedRepos() (repos []string) {
+	for _, cause := range v.known.Report.RunDetails.Causes {
+		if !cause.IsImported {
+			continue
+		}
+		for _, image := range v.list.content.images {
+			if sitelist.RunID(image.Digest) == cause.ID {
+				repos = append(repos, image.Repo)
+			}
+		}
+	}
+	return repos
 }
 
 // addRunningAt fills in where the blocks of list run.
@@ -135,12 +162,13 @@ func addRunningAt(list *admin.BlockList, found survey, ranks blockRanks) {
 		} else if v.namesAllBlockedRuns() {
 			ruledOut = ranks.countConfirmed(*v)
 		}
+		imported := v.listImportedRepos()
 		for i := range list.Blocks {
 			at := &list.Blocks[i].RunningAt
 			if slices.Contains(indexes, i) {
 				at.Sites.Count++
 				at.Sites.Names = append(at.Sites.Names, v.site.name)[:min(at.Sites.Count, maxNamedSites)]
-			} else if i >= ruledOut {
+			} else if i >= ruledOut || slices.Contains(imported, list.Blocks[i].Repository) {
 				at.Unknown++
 			}
 		}

@@ -36,6 +36,7 @@ func TestWhatASiteTellsOfABlockedImage(t *testing.T) {
 		"in use, without the block": {func(v *siteView) { use(v, true); v.directives = "new" }, true, true},
 		"offline":                   {func(v *siteView) { v.isOnline = false }, false, false},
 		"a silent machine":          {func(v *siteView) { setRuns(v, sitelist.Runs{IsPartial: true}) }, false, false},
+		"an agent without states":   {func(v *siteView) { setRuns(v, sitelist.Runs{Unknown: ids}) }, false, false},
 		"a full report":             {func(v *siteView) { setRuns(v, sitelist.Runs{Omitted: 1}) }, false, false},
 
 		"older":                  {makeOlder, false, false},

@@ -105,7 +105,8 @@ func TestAnotherVersionCountsOnlyForAnImageWithoutPods(t *testing.T) {
 		"a chart beside a ready image":  {sitelist.Runs{Ready: runIDsOf("pay1", "pay2")}, admin.RunReady},
 		"an image outside the release":  {sitelist.Runs{Ready: runIDsOf("pay2"), Unready: runIDsOf("menu1")}, admin.RunReady},
 		"an unknown image with pods":    {sitelist.Runs{Ready: runIDsOf("pay2", "till1"), Unknown: runIDsOf("till2")}, admin.RunUnknown},
-		"an earlier version is unknown": {sitelist.Runs{Ready: runIDsOf("pay2"), Unknown: runIDsOf("till1")}, admin.RunUnready},
+		"an earlier version is unknown": {sitelist.Runs{Ready: runIDsOf("pay2"), Unknown: runIDsOf("till1")}, admin.RunAbsent},
+		"another ring runs":             {sitelist.Runs{Ready: runIDsOf("pay2", "till1")}, admin.RunAbsent},
 		"unready beside unknown":        {sitelist.Runs{Unready: runIDsOf("pay2"), Unknown: runIDsOf("till2")}, admin.RunUnready},
 	} {
 		v := newRunningView("shop", row.runs)
@@ -270,6 +271,8 @@ func TestWhatAnObservationKeepsOfRunningProblems(t *testing.T) {
 		wantSince   time.Time
 	}{
 		"new runs":          {sitelist.Report{Runs: &sitelist.Runs{Blocked: recent}}, earlier, recent, time.Time{}},
+		"a restarted site":  {sitelist.Report{Runs: &sitelist.Runs{IsPartial: true}, RunDetails: sitelist.RunDetails{AwaitsAgents: true}}, earlier, old, time.Time{}},
+		"a silent machine":  {sitelist.Report{Runs: &sitelist.Runs{IsPartial: true}}, earlier, nil, time.Time{}},
 		"only a count":      {sitelist.Report{Running: sitelist.RunningSummary{Blocked: 1}}, earlier, old, time.Time{}},
 		"an unstored image": {sitelist.Report{Running: sitelist.RunningSummary{Images: 1}}, time.Time{}, nil, now},
 		"still unstored":    {sitelist.Report{Running: sitelist.RunningSummary{Images: 1}}, earlier, nil, earlier},

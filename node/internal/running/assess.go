@@ -38,40 +38,46 @@ type imageKey struct {
 	repo, tag     string
 	digest        digest.Digest
 	name, account string // only of a refused image
+	isBlocked     bool
 }
 
 // countedImage is a line of the assessment.
 type countedImage struct {
 	admin.RunningImageStatus
 	variants map[image]bool // one for each zone and platform; none if the image is refused
+	mayPull  bool           // a container has another imagePullPolicy than Never
 }
 
 // assess compares the reports of all members with the union, the links and the live copies.
-func (s *Service) assess(ctx context.Context) (list admin.MachineList, _ error) {
+func (s *Service) assess(ctx context.Context) (list admin.MachineList, isPartial bool, _ error) {
 	view := s.gatherReports(ctx)
 	u, err := s.currentUnion()
 	if err != nil {
-		return list, err
+		return list, false, err
 	}
-	reports := slices.SortedFunc(maps.Values(view.reports), func(a, b *report) int {
-		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Account, b.Account))
-	})
+	reports := slices.SortedFunc(maps.Values(view.reports), (*report).compare)
 	list = listMachines(reports, s.cfg.Now())
 	list.Silent = view.silent
+
+	// The union also has what ran earlier that day, so it proves no lack while the agents have yet to report after a start.
+	awaitsAgents := len(reports) == 0 && s.isStarting()
 	if len(reports) == 0 {
 		reports = []*report{u.recallLastReports()}
 	}
-	images := countImages(reports)
+
+	resolver := s.newResolver()
 	known := s.known.update(view, s.cfg.Now())
-	for key, one := range countImages(s.newManifestSearch().selectBlocked(ctx, known)) {
+	images := countImages(resolver.selectNeeded(ctx, reports))
+	for key, one := range countImages(resolver.selectBlocked(ctx, known)) {
 		one.Cause = toPrintable(mirror.SummarizeError(cmp.Or(s.cfg.CheckUnblocked(one.Repository, one.Blocked), errWasBlocked)))
 		one.variants = nil
 		images[key] = one
 	}
-	causes, isPending, err := s.findCauses(ctx, images, u, view.failures)
+	causes, isPending, err := resolver.findCauses(ctx, images, u, view.failures)
 	if err != nil {
-		return list, err
+		return list, false, err
 	}
+
 	for _, one := range images {
 		isLacking := one.Cause != ""
 		for _, i := range slices.SortedFunc(maps.Keys(one.variants), image.compare) {
@@ -84,6 +90,8 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, _ error) 
 			list.Summary.Held++
 		case one.Blocked != "":
 			list.Summary.Blocked++
+		case awaitsAgents, !one.mayPull:
+			continue
 		case !isLacking:
 			list.Summary.Pending++
 		}
@@ -94,7 +102,25 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, _ error) 
 			cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Account, b.Account))
 	})
 	list.Summary.Images, list.Images = len(list.Images), list.Images[:min(len(list.Images), maxListed)]
-	return list, nil
+	return list, known.isPartial, nil
+}
+
+// selectNeeded returns the reports without their blocked images, and without those of pods that have ended.
+func (r resolver) selectNeeded(ctx context.Context, reports []*report) (selected []*report) {
+	for _, whole := range reports {
+		needed := &report{machineState: whole.machineState}
+		for _, one := range whole.images {
+			if one.hasEnded() || r.findBlocked(ctx, one) != "" {
+				continue
+			}
+			if kept := r.service.listKept(one); len(kept) > 0 {
+				one.image = kept[0]
+			}
+			needed.images = append(needed.images, one)
+		}
+		selected = append(selected, needed)
+	}
+	return selected
 }
 
 func compareFalseFirst(a, b bool) int {
@@ -166,26 +192,38 @@ func countImages(reports []*report) map[imageKey]*countedImage {
 			if one.Refusal != "" {
 				key = imageKey{name: one.Name, account: r.Account}
 			}
+			key.isBlocked = one.blocked != ""
 			counted := images[key]
 			if counted == nil {
 				status := admin.RunningImageStatus{Name: one.Name, Repository: key.repo, Digest: key.digest, Account: key.account, Cause: one.Refusal, Blocked: one.blocked}
-				counted = &countedImage{status, map[image]bool{}}
+				counted = &countedImage{RunningImageStatus: status, variants: map[image]bool{}}
 				images[key] = counted
 			}
 			if one.Refusal == "" {
 				counted.variants[one.image] = true
 			}
-			if r.Name != "" && len(counted.Machines) < maxNamedMachines && !slices.Contains(counted.Machines, r.Name) {
-				counted.Machines = append(counted.Machines, r.Name)
+			counted.mayPull = counted.mayPull || !one.NeverPulls
+			if r.Name != "" {
+				counted.Machines = appendIfFew(counted.Machines, r.Name)
+				counted.Pods = appendIfFew(counted.Pods, one.describePod(r.Name))
 			}
 		}
 	}
 	return images
 }
 
+// appendIfFew adds a new name to a list of fewer than maxNamedMachines.
+func appendIfFew(names []string, name string) []string {
+	if len(names) >= maxNamedMachines || slices.Contains(names, name) {
+		return names
+	}
+	return append(names, name)
+}
+
 // findCauses returns why each variant of images is not held, or "" if it is. isPending has those whose blobs are all there,
 // and whose pin is only a matter of seconds, as after every release.
-func (s *Service) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (causes map[image]string, isPending map[image]bool, _ error) {
+func (r resolver) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (causes map[image]string, isPending map[image]bool, _ error) {
+	s := r.service
 	causes = map[image]string{}
 	isPending = map[image]bool{}
 	blobsOf := map[image][]digest.Digest{}
@@ -198,7 +236,7 @@ func (s *Service) findCauses(ctx context.Context, images map[imageKey]*countedIm
 				continue
 			}
 			var lack string
-			blobsOf[i], lack = s.listLinkedBlobs(ctx, i, failures[i])
+			blobsOf[i], lack = s.listLinkedBlobs(ctx, i, r.listNeededReferences(ctx, i, u), failures[i])
 			causes[i] = cmp.Or(causes[i], lack)
 			isPending[i] = awaitsPin && lack == ""
 			blobs = append(blobs, blobsOf[i]...)
@@ -231,12 +269,23 @@ func (s *Service) explainUnpinned(u *union, i image) string {
 	return causeUnstoredReport
 }
 
-// listLinkedBlobs returns the blobs of the digest that runs and of the tag's image, or why the repository cannot serve
-// both. failure is why the leader could not fetch a manifest, if it has tried.
-func (s *Service) listLinkedBlobs(ctx context.Context, i image, failure string) (blobs []digest.Digest, cause string) {
+// listNeededReferences returns the pod's own reference, and the runtime's digest if that is another image of the repository.
+func (r resolver) listNeededReferences(ctx context.Context, i image, u *union) []oci.Reference {
+	found := r.resolve(ctx, reportedImage{image: i})
+	isEarlierImage := found.evidence == ByRuntime && found.repo == i.Repo
+	isAwaited := found.evidence == Assumed && !u.entries[i].IsImported
+	if i.Tag != "" && !isEarlierImage && !isAwaited {
+		i.Digest = ""
+	}
+	return i.listReferences()
+}
+
+// listLinkedBlobs returns the blobs of refs, or why the repository of i cannot serve
+// them. failure is why the leader could not fetch a manifest, if it has tried.
+func (s *Service) listLinkedBlobs(ctx context.Context, i image, refs []oci.Reference, failure string) (blobs []digest.Digest, cause string) {
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
 	defer cancel()
-	for _, ref := range i.listReferences() {
+	for _, ref := range refs {
 		parts, err := s.checkLinks(ctx, i, ref)
 		for _, manifest := range parts.Present(oci.PartManifest) {
 			err = cmp.Or(err, s.cfg.CheckUnblocked(i.Repo, manifest))

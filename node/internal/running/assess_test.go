@@ -100,7 +100,7 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		}
 		images := countImages([]*report{{images: []reportedImage{{image: i}}}})
 
-		causes, isPending, err := s.findCauses(t.Context(), images, u, nil)
+		causes, isPending, err := s.newResolver().findCauses(t.Context(), images, u, nil)
 
 		if causes[i] != row.want || isPending[i] != row.isPending || err != nil {
 			t.Errorf("%s: the cause is %q, pending: %t, %v; want %q and %t", name, causes[i], isPending[i], err, row.want, row.isPending)
@@ -125,7 +125,8 @@ func TestWhatARunningImageLacks(t *testing.T) {
 		"permission":   {catalog: imageCatalog{}, tag: "v1", blocked: stored, want: "it is blocked"},
 	} {
 		s := &Service{cfg: Config{
-			Catalog: row.catalog,
+			Catalog:        row.catalog,
+			FindRepository: func(digest.Digest) string { return "" },
 			CheckUnblocked: func(repo string, d digest.Digest) error {
 				if repo == appRepo && d == row.blocked {
 					return errors.New("it is blocked")
@@ -140,7 +141,7 @@ func TestWhatARunningImageLacks(t *testing.T) {
 		u := &union{entries: map[image]entry{i: {image: i, Admission: admitted}}}
 		images := countImages([]*report{{images: []reportedImage{{image: i}}}})
 
-		causes, _, err := s.findCauses(t.Context(), images, u, map[image]string{i: "timeout"})
+		causes, _, err := s.newResolver().findCauses(t.Context(), images, u, map[image]string{i: "timeout"})
 
 		if causes[i] != row.want || err != nil {
 			t.Errorf("an image that lacks %s has the cause %q, %v; want %q", name, causes[i], err, row.want)
@@ -154,14 +155,14 @@ func TestCausesOfImagesWithoutACopyToCheck(t *testing.T) {
 	u := &union{entries: map[image]entry{otherPlatform: {Admission: admitted}}}
 	images := countImages([]*report{{images: []reportedImage{{image: otherPlatform}}}})
 
-	causes, _, err := s.findCauses(t.Context(), images, u, nil)
+	causes, _, err := s.newResolver().findCauses(t.Context(), images, u, nil)
 	if want := "the mesh does not have the image for linux/s390x"; causes[otherPlatform] != want || err != nil {
 		t.Errorf("an index without the platform has the cause %q, %v; want %q", causes[otherPlatform], err, want)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, _, err := s.findCauses(ctx, images, u, nil); !errors.Is(err, context.Canceled) {
+	if _, _, err := s.newResolver().findCauses(ctx, images, u, nil); !errors.Is(err, context.Canceled) {
 		t.Errorf("an interrupted search for causes gives %v; want %v", err, context.Canceled)
 	}
 }
@@ -178,7 +179,7 @@ func TestImageWithoutRoomNeedsNoSearchForCopies(t *testing.T) {
 	u := &union{entries: map[image]entry{i: {Admission: excess}}}
 	images := countImages([]*report{{images: []reportedImage{{image: i}}}})
 
-	causes, isPending, err := s.findCauses(t.Context(), images, u, nil)
+	causes, isPending, err := s.newResolver().findCauses(t.Context(), images, u, nil)
 
 	if causes[i] == "" || isPending[i] || err != nil {
 		t.Errorf("an image without room has the cause %q, pending: %t, %v; want a lasting cause and no error", causes[i], isPending[i], err)

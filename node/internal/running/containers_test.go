@@ -94,6 +94,15 @@ func (f *fixture) reportPods(machine string, expected int, pods ...admin.Running
 	}
 }
 
+// reportSilence reports as an agent that has never been able to list the pods.
+func (f *fixture) reportSilence(machine string) {
+	f.t.Helper()
+	r := admin.MachineReport{Machine: machine, Expected: 1, Verdict: admin.MachineSilent, Cause: "403 Forbidden"}
+	if err := f.RecordReport("machines", r, nil); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
 // newPod returns an image on linux/arm64. manifest is a name for digestNamed, or "".
 func newPod(name, manifest, state string) admin.RunningImage {
 	pod := admin.RunningImage{Name: name, Platform: "linux/arm64", State: state}
@@ -106,23 +115,26 @@ func newPod(name, manifest, state string) admin.RunningImage {
 func TestWhichContainersAMachineHas(t *testing.T) {
 	const v1, ready, unready = appRepo + ":v1", admin.ContainerReady, admin.ContainerUnready
 	type pods = []admin.RunningImage
-	container := func(manifests, state string) Container {
-		return Container{Repo: appRepo, Tag: "v1", Manifests: digestsNamed(manifests), State: state}
+	container := func(evidence Evidence, state string) Container {
+		return Container{Repo: appRepo, Tag: "v1", Manifests: digestsNamed("index arm64"), Evidence: evidence, State: state, Pod: "a pod on m"}
 	}
 	good := newPod(v1, "index", ready)
+	ended := newPod(v1, "other", "")
+	ended.Phase = admin.PodEnded
 
 	for name, row := range map[string]struct {
 		pods pods
 		want []Container
 	}{
-		"an index with its platform": {pods{good}, []Container{container("index arm64", ready)}},
-		"the same image twice":       {pods{good, good}, []Container{container("index arm64", ready), container("index arm64", ready)}},
-		"an image that is absent":    {pods{newPod(v1, "other", unready)}, []Container{container("other", unready)}},
-		"no digest":                  {pods{newPod(v1, "", unready)}, []Container{container("", unready)}},
-		"an unknown state":           {pods{newPod(v1, "", "Ready")}, []Container{container("", unready)}},
-		"an agent without states":    {pods{newPod(v1, "", "")}, []Container{container("", "")}},
-		"a Job beside a pod":         {pods{newPod(v1, "other", ""), good}, []Container{container("index arm64", ready)}},
-		"a refused image":            {pods{newPod("other.example/app:v1", "index", ready), good}, []Container{container("index arm64", ready)}},
+		"an index with its platform": {pods{good}, []Container{container(Named, ready)}},
+		"the same image twice":       {pods{good, good}, []Container{container(Named, ready), container(Named, ready)}},
+		"an image that is absent":    {pods{newPod(v1, "other", unready)}, []Container{container(Assumed, unready)}},
+		"no digest":                  {pods{newPod(v1, "", unready)}, []Container{container(Assumed, unready)}},
+		"an unknown state":           {pods{newPod(v1, "", "Ready")}, []Container{container(Assumed, unready)}},
+		"an agent without states":    {pods{newPod(v1, "", "")}, []Container{container(Assumed, "")}},
+		"only an ended Job":          {pods{ended}, nil},
+		"a Job beside a pod":         {pods{newPod(v1, "other", ""), good}, []Container{container(Named, ready)}},
+		"a refused image":            {pods{newPod("other.example/app:v1", "index", ready), good}, []Container{container(Named, ready)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
@@ -159,7 +171,7 @@ func TestWhichRunningImagesAreBlocked(t *testing.T) {
 		"its platform":                   {newPod(v1, "index", ""), "arm64", "arm64"},
 		"another platform":               {newPod(v1, "index", ""), "amd64", ""},
 		"a tag without a digest":         {newPod(v1, "", ""), "arm64", "arm64"},
-		"a tag that has moved on":        {newPod(v1, "old", ""), "index", ""},
+		"the tag of an imported image":   {newPod(v1, "made up", ""), "index", "index"},
 		"an alias that the mesh lacks":   {withAlias(v1, "old"), "old", "old"},
 		"a refused image":                {newPod(foreign, "foreign", ""), "foreign", "foreign"},
 		"a refused image with its alias": {withAlias(foreign, "foreign"), "foreign", "foreign"},
@@ -199,28 +211,34 @@ func TestAKnownBlockedImageAsksForNoNewAssessment(t *testing.T) {
 func TestABlockedImageCountsUntilItsMachineDeniesIt(t *testing.T) {
 	bad := newPod(appRepo+":v1", "bad", admin.ContainerReady)
 	good := newPod(appRepo+":v1", "good", admin.ContainerReady)
+	ended := newPod(appRepo+":v1", "bad", "")
+	ended.Phase = admin.PodEnded
 	restart := func(f *fixture) { f.Service = New(f.cfg) }
 
 	for name, row := range map[string]struct {
-		then                 func(*fixture)
-		containers           int
-		isBlocked, isPartial bool
+		then                               func(*fixture)
+		containers                         int
+		isBlocked, isPartial, awaitsAgents bool
 	}{
-		"it runs":          {func(*fixture) {}, 1, true, false},
-		"it was replaced":  {func(f *fixture) { f.reportPods("a", 1, good) }, 1, false, false},
-		"a silent machine": {func(f *fixture) { f.now = f.now.Add(time.Hour); f.reportPods("b", 2, good) }, 1, true, true},
-		"a restart":        {restart, 0, true, true},
+		"it runs":           {func(*fixture) {}, 1, true, false, false},
+		"it was replaced":   {func(f *fixture) { f.reportPods("a", 1, good) }, 1, false, false, false},
+		"a silent machine":  {func(f *fixture) { f.now = f.now.Add(time.Hour); f.reportPods("b", 2, good) }, 1, true, true, false},
+		"a restart":         {restart, 0, false, true, true},
+		"its pod has ended": {func(f *fixture) { f.reportPods("a", 1, good, ended) }, 1, false, false, false},
+		"its agent restarts without the right to list pods": {
+			func(f *fixture) { f.now = f.now.Add(time.Hour); f.reportSilence("a") }, 0, true, true, false,
+		},
 		"no report long after a restart": {
-			func(f *fixture) { restart(f); f.now = f.now.Add(time.Hour) }, 0, true, true,
+			func(f *fixture) { restart(f); f.now = f.now.Add(time.Hour) }, 0, false, true, true,
 		},
 		"all have reported since a restart": {
-			func(f *fixture) { restart(f); f.reportPods("a", 1, good) }, 1, false, false,
+			func(f *fixture) { restart(f); f.reportPods("a", 1, good) }, 1, false, false, false,
 		},
 		"some have reported since a restart": {
-			func(f *fixture) { restart(f); f.now = f.now.Add(silenceTimeout - 1); f.reportPods("b", 2, good) }, 1, true, true,
+			func(f *fixture) { restart(f); f.now = f.now.Add(silenceTimeout - 1); f.reportPods("b", 2, good) }, 1, false, true, true,
 		},
 		"the others have had time to report": {
-			func(f *fixture) { restart(f); f.now = f.now.Add(silenceTimeout); f.reportPods("b", 2, good) }, 1, false, true,
+			func(f *fixture) { restart(f); f.now = f.now.Add(silenceTimeout); f.reportPods("b", 2, good) }, 1, false, true, false,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -236,7 +254,11 @@ func TestABlockedImageCountsUntilItsMachineDeniesIt(t *testing.T) {
 				row.then(f)
 				got, _ := f.ListContainers(t.Context())
 
-				if len(got.All) != row.containers || (len(got.Blocked) > 0) != row.isBlocked || got.IsPartial != row.isPartial {
+				isPartial := got.Silence != ""
+				if got.AwaitsAgents != row.awaitsAgents {
+					t.Errorf("the agents are awaited: %t, want %t", got.AwaitsAgents, row.awaitsAgents)
+				}
+				if len(got.All) != row.containers || (len(got.Blocked) > 0) != row.isBlocked || isPartial != row.isPartial {
 					t.Errorf("got %+v; want %d containers, a blocked image: %t, partial: %t", got, row.containers, row.isBlocked, row.isPartial)
 				}
 			})
@@ -244,13 +266,13 @@ func TestABlockedImageCountsUntilItsMachineDeniesIt(t *testing.T) {
 	}
 }
 
-func TestOnlyAValidDigestWithoutAnImageIsUnresolved(t *testing.T) {
+func TestOnlyAValidDigestWithoutAnImageIsAnAlias(t *testing.T) {
 	s := &Service{cfg: Config{Catalog: indexCatalog{}}}
 	resolve := func(string, string) (string, error) { return appRepo, nil }
 	pods := []admin.RunningImage{newPod("app:v1", "index", ""), {Name: "app:v1", AliasDigest: "sha256:0"}}
-	for i, got := range s.resolveImages(pods, resolve) {
-		if got.Unresolved != "" || got.Name != "app:v1" {
-			t.Errorf("%+v gives %+v, want its name and no unresolved digest", pods[i], got)
+	for i, got := range s.parseImages(pods, resolve) {
+		if got.AliasDigest != "" || got.Name != "app:v1" {
+			t.Errorf("%+v gives %+v, want its name and no alias", pods[i], got)
 		}
 	}
 }
@@ -274,8 +296,8 @@ func TestMembersExchangeTheNewestReportOfEachMachine(t *testing.T) {
 		all := meshView{reports: map[machineID]*report{}, failures: map[image]string{}}
 		a, b := machineID{Account: "machines", Name: "a"}, machineID{Account: "machines", Name: "b"}
 		all.merge(memberView{Images: view.Images[:1], Machines: []machineView{
-			{machineState{machineID: a}, 2 * time.Minute, nil},
-			{machineState{machineID: b}, time.Second, []int{-1, 0, 1}},
+			{machineState{machineID: a}, 2 * time.Minute, nil, nil},
+			{machineState{machineID: b}, time.Second, []int{-1, 0, 1}, nil},
 		}}, now)
 		all.merge(view, now)
 
@@ -306,6 +328,50 @@ func TestWithoutTheUnionABlockedImageIsStillFoundInTheReports(t *testing.T) {
 
 		if got, _ := f.ListContainers(t.Context()); !slices.Equal(got.Blocked, digestsNamed("bad")) {
 			t.Errorf("the blocked manifests are %v, want the reported one", got.Blocked)
+		}
+	})
+}
+
+func TestSilenceNamesItsMachinesAndTheAgentsError(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		f := newClusterFixture(t, "")
+		good := newPod(appRepo+":v1", "index", admin.ContainerReady)
+		expect := func(want string) {
+			t.Helper()
+			if got, _ := f.ListContainers(t.Context()); got.Silence != want {
+				t.Errorf("the silence is explained by %q, want %q", got.Silence, want)
+			}
+		}
+		f.reportPods("a", 2, good)
+		f.reportPods("b", 2, good)
+		expect("")
+
+		f.now = f.now.Add(silenceTimeout)
+		f.reportPods("a", 2, good)
+		expect("Kubernetes node b does not report")
+
+		// This report counts only one machine, and that must not hide it.
+		f.now = f.now.Add(time.Second)
+		f.reportSilence("b")
+		expect("Kubernetes node b: 403 Forbidden")
+	})
+}
+
+func TestMembersExchangeThePodsOfOnlyTheFirstMachines(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		f := newClusterFixture(t, "bad")
+		for _, machine := range listNames("m", 9) {
+			pod := newPod(appRepo+":v1", "bad", "")
+			pod.Pod = "shop/till-" + machine
+			f.reportPods(machine, 9, pod)
+		}
+
+		view := f.buildMemberView()
+		got, _ := f.ListContainers(t.Context())
+
+		want := []string{"pod shop/till-m0 on m0", "pod shop/till-m1 on m1", "pod shop/till-m2 on m2"}
+		if len(view.Images) != 1 || len(view.Machines[maxNamedMachines].Pods) > 0 || !slices.Equal(got.BlockedPods, want) {
+			t.Errorf("the view is %+v, and the blocked pods are %q; want one image, and only %q", view, got.BlockedPods, want)
 		}
 	})
 }

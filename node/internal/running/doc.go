@@ -3,6 +3,7 @@
 //
 //	service.go  Service, and what it needs from its node
 //	reports.go  the latest reports that this node has received, and their limits
+//	resolve.go  which image a container runs, whatever name the runtime gives it
 //	union.go    the stored union of all reports, as pins and as a reason to stay
 //	store.go    adding to the union, and the days after which an entry ends
 //	fetch.go    the leader gets the manifests that the mesh lacks, and limits the bytes

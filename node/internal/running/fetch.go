@@ -33,10 +33,12 @@ const (
 
 // fetchState is the leader's record of the fetches for an entry.
 type fetchState struct {
-	due     time.Time
-	backoff time.Duration
-	failure string           // why a manifest is missing
-	blobs   []oci.Descriptor // of the stored manifests
+	due        time.Time
+	backoff    time.Duration
+	failure    string           // why a manifest is missing
+	blobs      []oci.Descriptor // of the stored manifests
+	isImported bool             // see entry.IsImported; false also without an answer
+	fallbacks  string           // see entry.Fallbacks
 }
 
 type fetchTable struct {
@@ -59,9 +61,10 @@ func (s *Service) FetchManifests(ctx context.Context) {
 		fetching.SetLimit(parallelFetches)
 		for _, i := range batch {
 			fetching.Go(func() error {
-				var result fetchResult
-				if isMirrored(i.Repo) { // a pushed image has its space already
-					result = s.fetchImage(ctx, i, u.mayStillRun(u.entries[i]))
+				result := s.fetchImage(ctx, i, isMirrored(i.Repo) && u.mayStillRun(u.entries[i]))
+				if !isMirrored(i.Repo) {
+					result.blobs = nil // a pushed image has its space already
+					result.isImported = result.lacksDigest
 				}
 				s.recordFetch(i, result)
 				return nil
@@ -101,9 +104,12 @@ func (t *fetchTable) copyStates() map[image]fetchState {
 type fetchResult struct {
 	blobs []oci.Descriptor
 	err   error
+	// lacksDigest says that the repository lacks the runtime's digest, and isImported that no upstream will supply it.
+	lacksDigest, isImported bool
+	fallbacks               string
 }
 
-// fetchImage returns the blobs of a mirrored image. It asks the upstream for missing manifests only if mayAsk is set.
+// fetchImage returns the blobs of an image. It asks the upstream for missing manifests only if mayAsk is set.
 func (s *Service) fetchImage(ctx context.Context, i image, mayAsk bool) (result fetchResult) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -117,6 +123,18 @@ func (s *Service) fetchImage(ctx context.Context, i image, mayAsk bool) (result 
 			}
 			result.err = cmp.Or(result.err, err)
 		}
+
+		root, rootErr := s.resolveStored(i.Repo, ref)
+		if ref.Digest != "" && i.Tag != "" && oci.IsManifestUnknown(rootErr) {
+			result.lacksDigest = true
+			result.isImported = mayAsk && (oci.IsManifestUnknown(err) || errors.Is(err, errNotAsked))
+		}
+		if rootErr == nil {
+			if chosen := s.choosePlatform(ctx, i, root); oci.PlatformName(&chosen) != i.Platform {
+				result.fallbacks += "," + oci.PlatformName(&chosen)
+			}
+		}
+
 		for _, platform := range parts.Images() {
 			result.blobs = append(result.blobs, platform.Blobs...)
 		}
@@ -126,7 +144,7 @@ func (s *Service) fetchImage(ctx context.Context, i image, mayAsk bool) (result 
 
 // recordFetch stores the state of i, and when to look at it again.
 func (s *Service) recordFetch(i image, result fetchResult) {
-	state := fetchState{blobs: result.blobs}
+	state := fetchState{blobs: result.blobs, isImported: result.isImported, fallbacks: result.fallbacks}
 	recheckDelay := recheckIntervals * s.cfg.Interval
 	retries := backoff.Exponential{First: s.cfg.Interval, Max: recheckDelay}
 	if oci.IsManifestUnknown(result.err) || errors.Is(result.err, oci.ErrDenied) { // it lasts, and a site's link must be idle
@@ -155,7 +173,7 @@ func (s *Service) fetchReference(ctx context.Context, i image, ref oci.Reference
 	if err != nil {
 		return err
 	}
-	platform := i.parsePlatform()
+	platform := s.choosePlatform(ctx, i, root)
 	return s.cfg.Mirror.Want(ctx, i.Repo, oci.Reference{Digest: root}, &platform)
 }
 
@@ -186,7 +204,9 @@ func (s *Service) admitEntries(ctx context.Context) error {
 		isRunning := map[image]bool{}
 		for _, r := range s.gatherReports(ctx).reports {
 			for _, one := range r.images {
-				isRunning[one.image] = true
+				for _, i := range s.listKept(one) {
+					isRunning[i] = true
+				}
 			}
 		}
 		slices.SortFunc(entries, func(a, b entry) int {
@@ -203,6 +223,10 @@ func (s *Service) admitEntries(ctx context.Context) error {
 				e.Admission = excess
 			} else if isMeasured(e) && (e.Admission == unmeasured || isAllMeasured) {
 				e.Admission = admitted
+			}
+			if isMeasured(e) {
+				e.IsImported = e.IsImported || states[i].isImported
+				e.Fallbacks = states[i].fallbacks
 			}
 			u.entries[i] = e
 		}

@@ -30,6 +30,8 @@ type machineView struct {
 	machineState
 	Age    time.Duration `json:"age"`              // not a time, because the members' clocks may differ
 	Images []int         `json:"images,omitempty"` // indexes of memberView.Images
+	// Pods has the names of pods by their position in Images. It has them only for the first few machines with each image.
+	Pods map[int]string `json:"pods,omitempty"`
 }
 
 type fetchFailure struct {
@@ -45,9 +47,17 @@ func (s *Service) ServePeer(w http.ResponseWriter, _ *http.Request) {
 func (s *Service) buildMemberView() (view memberView) {
 	now := s.cfg.Now()
 	indexes := map[reportedImage]int{}
-	for _, r := range s.reports.listCurrent(now) {
-		m := machineView{machineState: r.machineState, Age: now.Sub(r.received)}
-		for _, one := range r.images {
+	uses := map[reportedImage]int{}
+	for _, r := range slices.SortedFunc(slices.Values(s.reports.listCurrent(now)), (*report).compare) {
+		m := machineView{machineState: r.machineState, Age: now.Sub(r.received), Pods: map[int]string{}}
+		for position, one := range r.images {
+			pod := one.pod
+			one.pod = ""
+			uses[one]++
+			if pod != "" && uses[one] <= maxNamedMachines {
+				m.Pods[position] = pod
+			}
+
 			if _, isListed := indexes[one]; !isListed {
 				indexes[one] = len(view.Images)
 				view.Images = append(view.Images, one)
@@ -99,15 +109,18 @@ func (s *Service) fetchMemberView(ctx context.Context, m metadata.Member) (view 
 func (v *meshView) merge(view memberView, now time.Time) {
 	for _, m := range view.Machines {
 		r := &report{machineState: m.machineState, received: now.Add(-m.Age)}
-		if other := v.reports[m.machineID]; other != nil && other.received.After(r.received) {
-			continue
-		}
-		for _, n := range m.Images {
+		for position, n := range m.Images {
 			if n >= 0 && n < len(view.Images) {
-				r.images = append(r.images, view.Images[n])
+				one := view.Images[n]
+				one.pod = m.Pods[position]
+				r.images = append(r.images, one)
 			}
 		}
-		v.reports[m.machineID] = r
+		if other := v.reports[m.machineID]; other != nil && other.received.After(r.received) {
+			v.reports[m.machineID] = other.withImagesOf(r)
+		} else {
+			v.reports[m.machineID] = r.withImagesOf(other)
+		}
 	}
 	for _, f := range view.Failures {
 		v.failures[f.Image] = f.Cause

@@ -30,13 +30,17 @@ func (s *Service) ListImages(ctx context.Context) (images []sitelist.UsedImage, 
 		isCurrent[imageKey{repo: one.Repository, digest: cmp.Or(one.Digest, s.findTagged(one.Repository, name.Tag))}] = true
 	}
 	isUnknown := !isFresh || a.err != nil || len(a.list.Silent) > 0 // any of the images may still run then
+	resolver := s.newResolver()
 	for i, e := range u.entries {
 		if !u.mayStillRun(e) && e.LastDay != u.calendar.LastReportDay {
 			continue
 		}
-		for _, d := range []digest.Digest{i.Digest, s.findTagged(i.Repo, i.Tag)} {
+
+		tagged := s.findTagged(i.Repo, i.Tag)
+		isReported := isCurrent[imageKey{repo: i.Repo, digest: cmp.Or(i.Digest, tagged)}]
+		for _, d := range []digest.Digest{i.Digest, tagged} {
 			if d != "" {
-				isRunning := isUnknown || isCurrent[imageKey{repo: i.Repo, digest: d}]
+				isRunning := isUnknown || (isReported && resolver.findRun(ctx, reportedImage{image: i}).Digest == d)
 				images = append(images, sitelist.UsedImage{Repo: i.Repo, Digest: d, Running: isRunning})
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -43,18 +44,39 @@ type machineState struct {
 	Expected int    `json:"expected,omitempty"`
 	Verdict  string `json:"verdict"`
 	Cause    string `json:"cause,omitempty"`
+	IsSilent bool   `json:"silent,omitempty"` // see admin.MachineSilent
 }
 
-// reportedImage is an image of a report. If the account cannot pull it from this mesh, its image is zero.
+// reportedImage is an image of a report. If the account cannot pull it from this mesh, its image has only a platform.
 type reportedImage struct {
 	image
 	Name    string `json:"name"`
 	Refusal string `json:"refusal,omitempty"`
 	State   string `json:"state,omitempty"` // see admin.RunningImage.State
-	// Unresolved is the digest that the runtime names, if the image has none. Blocks apply to it too.
-	Unresolved digest.Digest `json:"unresolved,omitempty"`
+	// AliasDigest is a digest that is not known to be of the image's repository. AliasRepo is the one that the runtime names
+	// for it, if the account may pull from that.
+	AliasDigest digest.Digest `json:"unresolved,omitempty"`
+	AliasRepo   string        `json:"aliasRepo,omitempty"`
+	Phase       string        `json:"phase,omitempty"`
+	NeverPulls  bool          `json:"neverPulls,omitempty"`
 
+	pod     string        // see admin.RunningImage.Pod; members exchange it in machineView
 	blocked digest.Digest // see admin.RunningImageStatus.Blocked; only selectBlocked sets it
+}
+
+func (one reportedImage) hasEnded() bool { return one.Phase == admin.PodEnded }
+
+// describePod returns a text such as "pod shop/till-1 on n1".
+func (one reportedImage) describePod(machine string) string {
+	switch {
+	case one.pod == "":
+		return "a pod on " + machine
+	case one.Phase == admin.PodUnscheduled:
+		return "unscheduled pod " + one.pod
+	case one.Phase == admin.PodTemplate:
+		return "CronJob " + one.pod
+	}
+	return "pod " + one.pod + " on " + machine
 }
 
 // report is the latest report of a machine. It is immutable.
@@ -62,6 +84,18 @@ type report struct {
 	machineState
 	images   []reportedImage
 	received time.Time
+}
+
+func (r *report) compare(other *report) int {
+	return cmp.Or(cmp.Compare(r.Cluster, other.Cluster), cmp.Compare(r.Name, other.Name), cmp.Compare(r.Account, other.Account))
+}
+
+// withImagesOf returns r with the images of an earlier report, if its agent has not been able to list any since it started.
+func (r *report) withImagesOf(earlier *report) *report {
+	if !r.IsSilent || len(r.images) > 0 || earlier == nil {
+		return r
+	}
+	return &report{r.machineState, earlier.images, r.received}
 }
 
 type accountUsage struct{ machines, images int }
@@ -78,8 +112,13 @@ type reportTable struct {
 func (s *Service) RecordReport(account string, r admin.MachineReport, resolve func(host, name string) (string, error)) error {
 	err := checkReport(r)
 	if err == nil {
-		state := machineState{machineID{account, r.Cluster, r.Machine}, r.Expected, r.Verdict, toPrintable(r.Cause)}
-		err = s.reports.put(&report{state, s.resolveImages(r.Images, resolve), s.cfg.Now()})
+		id := machineID{account, r.Cluster, r.Machine}
+		state := machineState{machineID: id, Expected: r.Expected, Verdict: r.Verdict, Cause: toPrintable(r.Cause)}
+		if r.Verdict == admin.MachineSilent {
+			state.Verdict = admin.MachineUnknown
+			state.IsSilent = true
+		}
+		err = s.reports.put(&report{state, s.parseImages(r.Images, resolve), s.cfg.Now()})
 	}
 	if err != nil {
 		s.refusedReports.Add(1)
@@ -89,11 +128,12 @@ func (s *Service) RecordReport(account string, r admin.MachineReport, resolve fu
 
 func checkReport(r admin.MachineReport) error {
 	isName := func(name string) bool { return len(name) <= maxNameSize && name == toPrintable(name) }
+	verdicts := []string{admin.MachineUsesMesh, admin.MachineBypassesMesh, admin.MachineUnknown, admin.MachineSilent}
 	switch {
 	case r.Machine == "" || !isName(r.Machine) || !isName(r.Cluster):
 		return oci.ErrUnsupported.Because("a report needs a machine; its name and that of the cluster must be printable, and at most %d bytes", maxNameSize)
-	case r.Verdict != admin.MachineUsesMesh && r.Verdict != admin.MachineBypassesMesh && r.Verdict != admin.MachineUnknown:
-		return oci.ErrUnsupported.Because("the verdict must be %s, %s or %s", admin.MachineUsesMesh, admin.MachineBypassesMesh, admin.MachineUnknown)
+	case !slices.Contains(verdicts, r.Verdict):
+		return oci.ErrUnsupported.Because("the verdict must be one of %s", strings.Join(verdicts, ", "))
 	case r.Expected < 0 || r.Expected > 100*maxMachinesPerAccount:
 		return oci.ErrUnsupported.Because("%d is not a plausible number of expected machines", r.Expected)
 	case len(r.Images) > admin.MaxReportedImages:
@@ -112,50 +152,71 @@ func toPrintable(text string) string {
 	}, admin.Truncate(text, maxTextSize))
 }
 
-// resolveImages gives each image its repository. One that is refused does not fail the report, since any user of the
-// cluster can name any image in a pod.
-func (s *Service) resolveImages(all []admin.RunningImage, resolve func(host, name string) (string, error)) []reportedImage {
-	resolved := make([]reportedImage, len(all))
-	for n, one := range all {
-		i, err := s.resolveImage(one, resolve)
-		resolved[n].Name = toPrintable(one.Name)
-		if err != nil {
-			resolved[n].Refusal = toPrintable(mirror.SummarizeError(err))
-		} else {
-			resolved[n].image = i
-		}
-		if d := cmp.Or(i.Digest, one.AliasDigest); resolved[n].Digest == "" && d.Validate() == nil {
-			resolved[n].Unresolved = d
-		}
+// repoResolver returns the repository for a host and a name, if the reporting account may pull from it.
+type repoResolver func(host, name string) (string, error)
 
-		// A state of a later version, or a misspelt one, must not pass for ready.
-		resolved[n].State = one.State
-		if one.State != "" && one.State != admin.ContainerReady {
-			resolved[n].State = admin.ContainerUnready
-		}
+// parseImages gives each image its repository. One that is refused does not fail the report, since any user of the
+// cluster can name any image in a pod.
+func (s *Service) parseImages(all []admin.RunningImage, resolve repoResolver) []reportedImage {
+	parsed := make([]reportedImage, len(all))
+	for n, one := range all {
+		parsed[n] = s.parseImage(one, resolve)
 	}
-	return resolved
+	return parsed
 }
 
-func (s *Service) resolveImage(one admin.RunningImage, resolve func(host, name string) (string, error)) (image, error) {
+func (s *Service) parseImage(one admin.RunningImage, resolve repoResolver) reportedImage {
+	parsed := reportedImage{Name: toPrintable(one.Name), NeverPulls: one.NeverPulls}
+	parsed.pod = toPrintable(admin.Truncate(one.Pod, maxNameSize))
+
+	// A state or a phase of a later version, or a misspelt one, must not pass for ready or for ended.
+	parsed.State = one.State
+	if one.State != "" && one.State != admin.ContainerReady {
+		parsed.State = admin.ContainerUnready
+	}
+	if slices.Contains([]string{admin.PodUnscheduled, admin.PodTemplate, admin.PodEnded}, one.Phase) {
+		parsed.Phase = one.Phase
+	}
+
+	i, err := s.parseReference(one, resolve)
+	parsed.image = i
+	if err != nil {
+		parsed.image = image{Platform: i.Platform}
+		parsed.Refusal = toPrintable(mirror.SummarizeError(err))
+	}
+
+	alias := cmp.Or(i.Digest, one.AliasDigest)
+	if _, err := oci.ParseDigest(alias.String()); err != nil || parsed.Digest != "" {
+		return parsed
+	}
+	parsed.AliasDigest = alias
+	if host, name, err := (admin.RunningImage{Name: one.AliasName}).ParseName(); err == nil {
+		if repo, err := resolve(host, name.Repo); err == nil {
+			parsed.AliasRepo = repo
+		}
+	}
+	return parsed
+}
+
+// parseReference returns the image that a container names. After an error, its platform is still valid or empty.
+func (s *Service) parseReference(one admin.RunningImage, resolve repoResolver) (image, error) {
 	host, name, err := one.ParseName()
-	i := image{Zone: s.cfg.Zone, Tag: name.Tag, Digest: cmp.Or(name.Digest, one.Digest), Platform: cmp.Or(one.Platform, "linux/"+runtime.GOARCH)}
+	i := image{Zone: s.cfg.Zone, Tag: name.Tag, Digest: cmp.Or(name.Digest, one.Digest)}
 	if name.Digest != "" { // a runtime then ignores the tag
 		i.Tag = ""
 	}
 	if err == nil && i.Digest != "" {
 		_, err = oci.ParseDigest(i.Digest.String())
 	}
-	if _, isValid := oci.ParsePlatform(i.Platform); !isValid || len(i.Platform) > maxPlatformSize || i.Platform != toPrintable(i.Platform) || strings.Contains(i.Platform, ",") {
-		err = errors.New("the platform is not of the form linux/arm64")
+
+	platform := cmp.Or(one.Platform, "linux/"+runtime.GOARCH)
+	if _, isValid := oci.ParsePlatform(platform); !isValid || len(platform) > maxPlatformSize {
+		return i, errors.New("the platform is not of the form linux/arm64")
 	}
+	i.Platform = platform
+
 	if err == nil {
 		i.Repo, err = resolve(host, name.Repo)
-	}
-	if err == nil && i.Digest == "" && one.AliasDigest.Validate() == nil {
-		if _, err := s.cfg.Catalog.ManifestHere(i.Repo, one.AliasDigest); err == nil {
-			i.Digest = one.AliasDigest
-		}
 	}
 	return i, err
 }
@@ -168,6 +229,7 @@ func (t *reportTable) put(r *report) error {
 		t.unstored = map[machineID]*report{}
 		t.usage = map[string]accountUsage{}
 	}
+	r = r.withImagesOf(t.latest[r.machineID])
 	usage := t.usage[r.Account]
 	if last := t.latest[r.machineID]; last != nil {
 		usage.images -= len(last.images)

@@ -31,6 +31,7 @@ func newFixture(t *testing.T) *fixture {
 	f.Service = New(Config{
 		Zone: "a", Settings: api.Settings(catalogtest.Found(t)), Day: day, Log: slog.New(slog.DiscardHandler),
 		IsLeader: func() bool { return true }, Now: func() time.Time { return f.now },
+		FindRepository: func(digest.Digest) string { return "" },
 		BlocksRevision: func() uint64 { return 0 },
 	})
 	return f
@@ -209,7 +210,7 @@ func TestOnlyAValidReportIsKeptAndTheOthersAreCounted(t *testing.T) {
 			}
 		}
 
-		want := machineState{machineID{Account: "a", Cluster: "c", Name: "m"}, 3, admin.MachineBypassesMesh, "no mirror"}
+		want := machineState{machineID{Account: "a", Cluster: "c", Name: "m"}, 3, admin.MachineBypassesMesh, "no mirror", false}
 		if kept := f.reports.listCurrent(f.now); len(kept) != 1 || kept[0].machineState != want {
 			t.Errorf("the reports are %+v; want only %+v", kept, want)
 		}

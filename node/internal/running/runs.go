@@ -27,6 +27,18 @@ type Runs struct {
 	Silent              []string // members that did not answer
 }
 
+// findRun returns what a container runs, or the zero value if the mesh has no repository or no digest for it.
+func (r resolver) findRun(ctx context.Context, one reportedImage) Run {
+	found := r.resolve(ctx, one)
+	switch {
+	case one.Refusal != "" || len(found.manifests) == 0:
+		return Run{}
+	case found.evidence == Assumed && one.Digest != "": // a scan of the tag's image does not vouch for this one
+		return Run{one.Repo, one.Digest, one.Platform}
+	}
+	return Run{cmp.Or(found.repo, one.Repo), found.manifests[0], one.Platform}
+}
+
 // ListRuns asks all members for their current reports.
 func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	runs := Runs{Machines: map[Run][]Machine{}, Outside: map[string]int{}, Unreported: map[string]int{}}
@@ -34,15 +46,12 @@ func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	if err != nil {
 		return runs, err
 	}
-	resolved := map[image]Run{}
-	resolve := func(i image) Run {
-		if _, isKnown := resolved[i]; !isKnown {
-			resolved[i] = Run{i.Repo, cmp.Or(i.Digest, s.findTagged(i.Repo, i.Tag)), i.Platform}
-		}
-		return resolved[i]
-	}
+	resolver := s.newResolver()
 	for i, e := range u.entries {
-		if run := resolve(i); run.Digest != "" && (u.mayStillRun(e) || e.LastDay == u.calendar.LastReportDay) {
+		if !u.mayStillRun(e) && e.LastDay != u.calendar.LastReportDay {
+			continue
+		}
+		if run := resolver.findRun(ctx, reportedImage{image: i}); run.Digest != "" {
 			runs.Machines[run] = nil
 		}
 	}
@@ -53,7 +62,10 @@ func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	for _, r := range view.reports {
 		byAccount[r.Account] = append(byAccount[r.Account], r)
 		for _, one := range r.images {
-			if run := resolve(one.image); run.Digest != "" {
+			if one.hasEnded() {
+				continue
+			}
+			if run := resolver.findRun(ctx, one); run.Digest != "" {
 				runs.Machines[run] = append(runs.Machines[run], r.machineID)
 			} else {
 				outside[imageKey{name: one.Name, account: r.Account}] = true
@@ -65,6 +77,11 @@ func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	}
 	for account, reports := range byAccount {
 		runs.Unreported[account] = listMachines(reports, s.cfg.Now()).Unreported
+		for _, r := range reports {
+			if r.IsSilent {
+				runs.Unreported[account]++
+			}
+		}
 	}
 	if len(view.reports) == 0 && u.isInUse() { // at least one has reported earlier, and the union does not say whose it is
 		runs.Unreported[""] = 1

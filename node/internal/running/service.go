@@ -49,6 +49,8 @@ type Config struct {
 	Locate func(ctx context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error)
 	// ReadManifest reads a manifest that is stored as a blob.
 	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
+	// FindRepository returns any repository that has a manifest, or "".
+	FindRepository func(d digest.Digest) string
 	// CheckUnblocked returns an error for a manifest that is blocked.
 	CheckUnblocked func(repo string, d digest.Digest) error
 	// BlocksRevision changes when a block is added.
@@ -95,13 +97,14 @@ func (s *Service) checkLinks(ctx context.Context, i image, ref oci.Reference) (o
 	if err != nil {
 		return oci.Completeness{}, err
 	}
-	return oci.Check(s.walkImage(ctx, i, root), metadata.NewLinkLookup(s.cfg.Catalog, i.Repo))
+	visits := s.walkImage(ctx, i.Repo, root, s.choosePlatform(ctx, i, root))
+	return oci.Check(visits, metadata.NewLinkLookup(s.cfg.Catalog, i.Repo))
 }
 
-// walkImage visits root in the repository of i, and the manifests below it for the platform of i.
-func (s *Service) walkImage(ctx context.Context, i image, root digest.Digest) iter.Seq2[oci.Visit, error] {
-	filter := oci.WalkFilter{Platforms: []v1.Platform{i.parsePlatform()}, SkipAttestations: true}
-	return oci.Walk(ctx, root, metadata.NewLoader(s.cfg.Catalog, i.Repo, s.cfg.ReadManifest), filter)
+// walkImage visits root, and the manifests below it for a platform.
+func (s *Service) walkImage(ctx context.Context, repo string, root digest.Digest, p v1.Platform) iter.Seq2[oci.Visit, error] {
+	filter := oci.WalkFilter{Platforms: []v1.Platform{p}, SkipAttestations: true}
+	return oci.Walk(ctx, root, metadata.NewLoader(s.cfg.Catalog, repo, s.cfg.ReadManifest), filter)
 }
 
 // resolveStored returns the manifest that ref names in this replica.

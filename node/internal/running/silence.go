@@ -3,8 +3,11 @@ package running
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 const (
@@ -48,7 +51,8 @@ func (m *machineMemory) update(view meshView, now time.Time) (known knownMachine
 	defer m.mu.Unlock()
 	m.merge(view, now)
 
-	isFresh := func(r *report) bool { return now.Sub(r.received) < silenceTimeout && !r.received.Before(m.memberLost) }
+	isRecent := func(r *report) bool { return now.Sub(r.received) < silenceTimeout }
+	isFresh := func(r *report) bool { return isRecent(r) && !r.IsSilent && !r.received.Before(m.memberLost) }
 	clusters := map[machineID]clusterCount{}
 	for id, r := range m.reports {
 		count := clusters[id.withoutName()]
@@ -66,7 +70,7 @@ func (m *machineMemory) update(view meshView, now time.Time) (known knownMachine
 		switch {
 		case isFresh(r):
 			known.fresh = append(known.fresh, r)
-		case cluster.isComplete():
+		case cluster.isComplete() && !(r.IsSilent && isRecent(r)):
 			delete(m.reports, id)
 		default:
 			known.stale = append(known.stale, r)
@@ -78,7 +82,35 @@ func (m *machineMemory) update(view meshView, now time.Time) (known knownMachine
 		}
 	}
 	known.isPartial = known.isPartial || len(known.fresh) == 0
+	slices.SortFunc(known.fresh, (*report).compare)
+	slices.SortFunc(known.stale, (*report).compare)
 	return known
+}
+
+// explainSilence names the first few machines without a fresh report. It is empty unless the snapshot is partial.
+func (k knownMachines) explainSilence() string {
+	if !k.isPartial {
+		return ""
+	}
+	if len(k.stale) == 0 && len(k.fresh) == 0 {
+		return "no Kubernetes node has reported yet"
+	}
+	if len(k.stale) == 0 {
+		return "a Kubernetes node has not reported yet; compare flotilla machines --json at the site with kubectl get nodes"
+	}
+
+	var causes []string
+	for _, r := range k.stale[:min(len(k.stale), maxNamedMachines)] {
+		if r.IsSilent {
+			causes = append(causes, "Kubernetes node "+r.Name+": "+r.Cause)
+		} else {
+			causes = append(causes, "Kubernetes node "+r.Name+" does not report")
+		}
+	}
+	if more := len(k.stale) - len(causes); more > 0 {
+		causes = append(causes, admin.Pluralize(more, "more is", "more are")+" silent")
+	}
+	return strings.Join(causes, "; ")
 }
 
 func (m *machineMemory) merge(view meshView, now time.Time) {
@@ -96,6 +128,8 @@ func (m *machineMemory) merge(view meshView, now time.Time) {
 		case current == nil && len(merged) >= len(view.reports)+maxMachinesPerAccount:
 		case current == nil || r.received.Sub(current.received) > gatherTimeout:
 			merged[id] = r
+		default:
+			merged[id] = current.withImagesOf(r)
 		}
 	}
 	m.reports = merged

@@ -22,10 +22,11 @@ const (
 
 // assessment is a result of Service.assess. It is immutable.
 type assessment struct {
-	list   admin.MachineList
-	err    error
-	began  time.Time
-	blocks uint64 // Config.BlocksRevision when it began
+	list      admin.MachineList
+	isPartial bool // a machine is silent
+	err       error
+	began     time.Time
+	blocks    uint64 // Config.BlocksRevision when it began
 }
 
 // Run makes the assessments that other methods ask for, until ctx ends.
@@ -38,7 +39,7 @@ func (s *Service) Run(ctx context.Context) {
 		}
 		next := assessment{began: time.Now(), blocks: s.cfg.BlocksRevision()}
 		limited, cancel := context.WithTimeout(ctx, assessTimeout)
-		next.list, next.err = s.assess(limited)
+		next.list, next.isPartial, next.err = s.assess(limited)
 		cancel()
 		select {
 		case <-s.statusWanted: // a caller that needs a newer one asks again
@@ -114,7 +115,7 @@ func (s *Service) PeekList(refreshAge time.Duration) (list admin.MachineList, is
 func DescribeProblems(list admin.MachineList, n int) (lines []string) {
 	for _, i := range list.Images {
 		if !i.Held && len(lines) < n {
-			lines = append(lines, i.Name+": "+i.Cause)
+			lines = append(lines, i.Name+admin.DescribePods(i.Pods[:min(len(i.Pods), 1)])+": "+i.Cause)
 		}
 	}
 	for _, m := range list.Machines {
@@ -147,11 +148,13 @@ func BlockedWarnings(status admin.Status) []string {
 }
 
 // ListBlocked returns the running images that are blocked. If no new assessment is ready in time, it uses the last one.
-func (s *Service) ListBlocked(ctx context.Context) []admin.RunningImageStatus {
+// isPartial says that others may run.
+func (s *Service) ListBlocked(ctx context.Context) (_ []admin.RunningImageStatus, isPartial bool) {
 	ctx, cancel := context.WithTimeout(ctx, summaryTimeout)
 	defer cancel()
-	a, _ := s.awaitAssessment(ctx, s.cfg.Interval/2)
-	return slices.DeleteFunc(slices.Clone(a.list.Images), func(i admin.RunningImageStatus) bool { return i.Blocked == "" })
+	a, isFresh := s.awaitAssessment(ctx, s.cfg.Interval/2)
+	blocked := slices.DeleteFunc(slices.Clone(a.list.Images), func(i admin.RunningImageStatus) bool { return i.Blocked == "" })
+	return blocked, a.isPartial || a.err != nil || !isFresh
 }
 
 // BypassWarnings returns the line of a status about machines that do not pull through the mesh.

@@ -23,8 +23,8 @@ func (s *Service) StoreReports(ctx context.Context) {
 	reported := map[image]bool{}
 	for _, r := range reports {
 		for _, one := range r.images {
-			if one.Refusal == "" {
-				reported[one.image] = true
+			for _, i := range s.listKept(one) {
+				reported[i] = true
 			}
 		}
 	}

@@ -283,7 +283,7 @@ func TestABlockedImageNamesItsFirstMachines(t *testing.T) {
 			f.reportPods(machine, 0, newPod(appRepo+":v1", "bad", ""))
 		}
 
-		list, err := f.assess(t.Context())
+		list, _, err := f.assess(t.Context())
 
 		if len(list.Images) != 1 || list.Summary.Blocked != 1 || err != nil {
 			t.Fatalf("the assessment is %+v, %v; want one blocked image", list, err)

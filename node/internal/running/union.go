@@ -49,7 +49,7 @@ func (i image) listReferences() (refs []oci.Reference) {
 }
 
 func (i image) parsePlatform() v1.Platform {
-	platform, _ := oci.ParsePlatform(i.Platform) // resolveImage has checked it
+	platform, _ := oci.ParsePlatform(i.Platform) // parseReference has checked it
 	return platform
 }
 
@@ -64,6 +64,10 @@ type entry struct {
 	FirstDay  int       `json:"first,omitempty"`
 	LastDay   int       `json:"last,omitempty"` // of its last report
 	Admission admission `json:"admission,omitempty"`
+	// IsImported says that neither the mesh nor an upstream had the runtime's digest when the leader asked. It outlasts an outage.
+	IsImported bool `json:"imported,omitempty"`
+	// Fallbacks has the platforms, each after a comma, that the machine takes from indexes without its own.
+	Fallbacks string `json:"fallbacks,omitempty"`
 }
 
 // admission is the leader's decision whether an entry's blobs fit into the disks' share for running images. Only an
@@ -182,8 +186,9 @@ func ReadPins(from settings.Reader) (pins []admin.Pin, _ error) {
 	isListed := map[admin.Pin]bool{}
 	for _, i := range slices.SortedFunc(maps.Keys(u.entries), image.compare) {
 		for _, ref := range i.listReferences() {
-			pin := admin.Pin{Zone: i.Zone, Repo: i.Repo, Tag: ref.String(), Platform: i.Platform, Copies: wantedCopies}
-			if u.entries[i].Admission == admitted && !isListed[pin] {
+			e := u.entries[i]
+			pin := admin.Pin{Zone: i.Zone, Repo: i.Repo, Tag: ref.String(), Platform: i.Platform + e.Fallbacks, Copies: wantedCopies}
+			if e.Admission == admitted && !isListed[pin] {
 				pins = append(pins, pin)
 				isListed[pin] = true
 			}

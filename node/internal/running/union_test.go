@@ -29,6 +29,10 @@ func (oneMember) TagHere(_, tag string) (metadata.TagDetails, error) {
 	return metadata.TagDetails{Digest: digest.FromString(tag)}, nil
 }
 
+func (oneMember) ManifestHere(string, digest.Digest) (metadata.Manifest, error) {
+	return metadata.Manifest{}, oci.ErrManifestUnknown
+}
+
 func (f *fixture) wantProtected(reference string, want bool) {
 	f.t.Helper()
 	p, err := Protect(deletion.Protection{}, f.cfg.Settings)

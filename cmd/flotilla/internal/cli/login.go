@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -14,6 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
+	"github.com/flotilla-registry/flotilla/api/client"
 )
 
 // LoginCommand returns the command login.
@@ -97,10 +100,18 @@ func (r *Remote) logIn(c *cobra.Command, account string, readsStdin bool) error 
 		return err
 	}
 	if saved.login == nil || serverOrigin(saved.Server) != r.Server {
-		return r.verifyLogin(c)
+		return explainOuterSpace(r.verifyLogin(c), r.login.Password)
 	}
 	r.loginOrigin = saved.loginOrigin
-	return r.verifyLoginWithFallbackCA(c, saved.login.CA)
+	return explainOuterSpace(r.verifyLoginWithFallbackCA(c, saved.login.CA), r.login.Password)
+}
+
+// explainOuterSpace adds a likely cause to a refused login. A password may have such a space, but a robot's secret has none.
+func explainOuterSpace(err error, password string) error {
+	if client.StatusCode(err) != http.StatusUnauthorized || password == strings.TrimSpace(password) {
+		return err
+	}
+	return fmt.Errorf("%w; the password begins or ends with a space, as after \"echo SECRET > file\" on Windows", err)
 }
 
 // enterLogin settles the server's scheme, and sets r.login to what the user enters.

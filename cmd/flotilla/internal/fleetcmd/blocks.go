@@ -313,8 +313,9 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 func printRunningBlocked(w io.Writer, list admin.BlockList) {
 	var places []admin.LackingSite
 	for _, b := range list.Blocks {
-		for _, machine := range b.RunningAt.Machines {
-			places = append(places, admin.LackingSite{Name: machine, State: "machine", Why: cli.ShortDigest(b.Digest)})
+		if at := b.RunningAt; at.Here {
+			details := cli.ShortDigest(b.Digest) + admin.DescribePods(at.Pods)
+			places = append(places, admin.LackingSite{Name: strings.Join(at.Machines, ","), State: "machine", Why: details})
 		}
 	}
 	for _, site := range list.Running {

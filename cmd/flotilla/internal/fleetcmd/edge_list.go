@@ -254,6 +254,12 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		row(true, "blocked but running", s.RunningBlocked.DescribeImages())
 	}
 	row(s.RunsUnknown != "" && report.Running.Machines > 0, "pods", "unknown: "+s.RunsUnknown)
+	if s.RunsUnknown == "" {
+		row(report.RunDetails.Silence != "", "pods", "unknown: "+report.RunDetails.Silence)
+		for _, cause := range report.RunDetails.Causes {
+			row(true, "pods", "sha256:"+cause.ID+": "+cause.Text)
+		}
+	}
 	for _, line := range frame.DescribeLeavingTags(report) {
 		row(true, "unpinned tag", line)
 	}

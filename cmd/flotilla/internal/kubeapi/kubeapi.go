@@ -63,8 +63,7 @@ type Object struct {
 	Metadata        struct{ DeletionTimestamp, UID string }
 	Spec            struct{ ClusterIP string }
 	Status          objectStatus
-	Items           json.RawMessage // of a list
-	Reason, Message string          // of a refusal, whose Kind is Status
+	Reason, Message string // of a refusal, whose Kind is Status
 
 	StatusCode int `json:"-"`
 }
@@ -87,7 +86,7 @@ func (o Object) Refusal() error {
 
 // Get returns the object at path, or the API's refusal. An answer without an object is an error.
 func (c *Client) Get(ctx context.Context, path string) (Object, error) {
-	return c.send(ctx, http.MethodGet, path, nil)
+	return c.send(ctx, http.MethodGet, path, nil, decodeObject)
 }
 
 // Create adds object to the collection at path. The result is as for Get.
@@ -96,19 +95,27 @@ func (c *Client) Create(ctx context.Context, path string, object any) (Object, e
 	if err != nil {
 		return Object{}, err
 	}
-	return c.send(ctx, http.MethodPost, path, body)
+	return c.send(ctx, http.MethodPost, path, body, decodeObject)
 }
 
-func (c *Client) send(ctx context.Context, method, path string, body []byte) (o Object, err error) {
+// objectDecoder reads the body of a response into o.
+type objectDecoder func(body *json.Decoder, o *Object) error
+
+func decodeObject(body *json.Decoder, o *Object) error { return body.Decode(o) }
+
+// send uses decode for the body of a response with status 200.
+func (c *Client) send(ctx context.Context, method, path string, body []byte, decode objectDecoder) (o Object, err error) {
 	for _, file := range c.TokenFiles {
-		if o, err = c.sendWithToken(ctx, method, path, body, file); err != nil || o.StatusCode != http.StatusUnauthorized {
+		if o, err = c.sendWithToken(ctx, method, path, body, file, decode); err != nil || o.StatusCode != http.StatusUnauthorized {
 			break
 		}
 	}
 	return o, err
 }
 
-func (c *Client) sendWithToken(ctx context.Context, method, path string, body []byte, tokenFile string) (o Object, err error) {
+func (c *Client) sendWithToken(
+	ctx context.Context, method, path string, body []byte, tokenFile string, decode objectDecoder,
+) (o Object, err error) {
 	token, err := os.ReadFile(tokenFile)
 	if err != nil {
 		return o, err
@@ -136,7 +143,16 @@ func (c *Client) sendWithToken(ctx context.Context, method, path string, body []
 		return o, fmt.Errorf("%s: %w", c.Server, err)
 	}
 	defer resp.Body.Close()
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxListSize)).Decode(&o); err != nil || o.Kind == "" {
+
+	if resp.StatusCode != http.StatusOK {
+		decode = decodeObject
+	}
+	limited := &io.LimitedReader{R: resp.Body, N: maxListSize}
+	err = decode(json.NewDecoder(limited), &o)
+	if limited.N == 0 {
+		return Object{}, fmt.Errorf("the answer of %s is larger than %d MiB", c.Server, maxListSize>>20)
+	}
+	if err != nil || o.Kind == "" {
 		return Object{}, fmt.Errorf("%s answered %s without a Kubernetes object", c.Server, resp.Status)
 	}
 	o.StatusCode = resp.StatusCode

@@ -15,6 +15,7 @@ const maxListSize = 32 << 20
 // Pod has the fields of a pod that say which images it needs, and whether they are ready.
 type Pod struct {
 	Metadata struct {
+		Namespace, Name   string
 		OwnerReferences   []struct{ Kind string }
 		DeletionTimestamp time.Time // zero unless the pod terminates
 	}
@@ -68,7 +69,8 @@ func (s PodSpec) AllowsNodeLabel(key, value string) bool {
 
 // CronJob has the template of the pods that a CronJob will create.
 type CronJob struct {
-	Spec struct {
+	Metadata struct{ Namespace, Name string }
+	Spec     struct {
 		JobTemplate struct {
 			Spec struct{ Template Pod }
 		}
@@ -77,8 +79,9 @@ type CronJob struct {
 
 // Container is a container in the specification of a pod. Its name is unique within the pod.
 type Container struct {
-	Name, Image   string
-	RestartPolicy string // "Always" makes an init container a sidecar
+	Name, Image     string
+	ImagePullPolicy string
+	RestartPolicy   string // "Always" makes an init container a sidecar
 }
 
 // ContainerStatus is the kubelet's status of a container. ImageID is empty until the image has been pulled.
@@ -88,9 +91,26 @@ type ContainerStatus struct {
 	State         struct{ Running struct{ StartedAt time.Time } }
 }
 
-// ListPods returns the pods of a node in all namespaces, from the API server's cache.
+// ListPods returns the pods of a node that have not ended. A node may have thousands of evicted ones.
 func (c *Client) ListPods(ctx context.Context, node string) ([]Pod, error) {
-	query := url.Values{"fieldSelector": {"spec.nodeName=" + node}, "resourceVersion": {"0"}}
+	return c.listPods(ctx, url.Values{"fieldSelector": {"spec.nodeName=" + node + ",status.phase!=Succeeded,status.phase!=Failed"}})
+}
+
+// ListUnscheduledPods returns the pods that wait for a node.
+func (c *Client) ListUnscheduledPods(ctx context.Context) ([]Pod, error) {
+	return c.listPods(ctx, url.Values{"fieldSelector": {"spec.nodeName=,status.phase=Pending"}})
+}
+
+// ListEndedJobPods returns the pods of Jobs that have ended on a node.
+func (c *Client) ListEndedJobPods(ctx context.Context, node string) ([]Pod, error) {
+	// A field selector cannot say "Succeeded or Failed".
+	fields := "spec.nodeName=" + node + ",status.phase!=Pending,status.phase!=Running,status.phase!=Unknown"
+	return c.listPods(ctx, url.Values{"fieldSelector": {fields}, "labelSelector": {"job-name"}})
+}
+
+// listPods returns the selected pods of all namespaces, from the API server's cache.
+func (c *Client) listPods(ctx context.Context, query url.Values) ([]Pod, error) {
+	query.Set("resourceVersion", "0")
 	return listItems[Pod](ctx, c, "/api/v1/pods?"+query.Encode())
 }
 
@@ -100,12 +120,53 @@ func (c *Client) ListCronJobs(ctx context.Context) ([]CronJob, error) {
 }
 
 func listItems[T Pod | CronJob](ctx context.Context, c *Client, path string) (items []T, _ error) {
-	list, err := c.Get(ctx, path)
+	list, err := c.send(ctx, http.MethodGet, path, nil, func(body *json.Decoder, o *Object) (err error) {
+		o.Kind, items, err = decodeList[T](body)
+		return err
+	})
 	if err == nil && list.StatusCode != http.StatusOK {
 		err = list.Refusal()
 	}
-	if err == nil && len(list.Items) > 0 {
-		err = json.Unmarshal(list.Items, &items)
+	return items, err
+}
+
+// decodeList reads one item at a time, so that the text of a long list is never in memory.
+func decodeList[T Pod | CronJob](body *json.Decoder) (kind string, items []T, _ error) {
+	if _, err := body.Token(); err != nil {
+		return "", nil, err
 	}
+	for body.More() {
+		key, err := body.Token()
+		switch {
+		case err != nil:
+		case key == "kind":
+			err = body.Decode(&kind)
+		case key == "items":
+			items, err = decodeItems[T](body)
+		default:
+			err = body.Decode(new(json.RawMessage))
+		}
+		if err != nil {
+			return "", nil, err
+		}
+	}
+
+	// Without its closing brace, the list may have been cut.
+	_, err := body.Token()
+	return kind, items, err
+}
+
+func decodeItems[T Pod | CronJob](body *json.Decoder) (items []T, _ error) {
+	if opening, err := body.Token(); err != nil || opening == nil { // an empty list may be null
+		return nil, err
+	}
+	for body.More() {
+		var item T
+		if err := body.Decode(&item); err != nil {
+			return nil, err
+		}
+		items = append(items, item)
+	}
+	_, err := body.Token()
 	return items, err
 }

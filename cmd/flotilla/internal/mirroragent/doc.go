@@ -19,6 +19,6 @@
 //	cri.go         a client for the few calls of the Container Runtime Interface that these need
 //	report.go      tells the mesh which images the machine runs
 //	report_pods.go      the images of pods, with the digests that run
-//	report_cronjobs.go  the images that CronJobs will run
+//	report_cronjobs.go  the images of CronJobs, of ended Jobs, and of pods without a machine
 //	kubernetes.go  the address of a Service, and whether the release is being uninstalled
 package mirroragent

@@ -7,12 +7,12 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/network"
@@ -21,8 +21,8 @@ import (
 const (
 	// reportInterval is the time after which an unchanged report is sent again. The mesh forgets one after five minutes.
 	reportInterval = 30 * time.Second
-	// maxImageNameSize is above that of any valid name, and keeps one pod from making the report too large.
-	maxImageNameSize = 800
+	// maxImageNamesSize is above the size of any valid image name, and keeps one pod from making the report too large.
+	maxImageNamesSize = 720
 )
 
 // reporter tells the mesh what the machine runs. It has its own goroutine, so that neither a slow Kubernetes API nor a
@@ -32,11 +32,13 @@ type reporter struct {
 
 	// These belong to the goroutine of runReports. What Kubernetes said last is kept while its API is down.
 	pods        []admin.RunningImage
-	finished    []admin.RunningImage // of the finished pods of Jobs
+	unscheduled []admin.RunningImage // of the last list, which pods has too
+	ended       []admin.RunningImage // of the pods of Jobs
+	podsErr     error                // why the last list has failed
 	podsListed  time.Time            // zero until the pods have been listed
 	nextReady   time.Time            // when a further container counts as ready; zero if none will
 	cronJobs    []admin.RunningImage
-	cronJobsDue time.Time
+	jobsDue     time.Time
 	cluster     string
 	expected    int
 	sent        admin.MachineReport
@@ -72,7 +74,9 @@ func (a *Agent) computeReportDelay() time.Duration {
 func (a *Agent) refreshAndReport(ctx context.Context) {
 	a.logIfNew(ctx, "cannot list the pods of this Kubernetes node", a.refreshPods(ctx))
 	a.logIfNew(ctx, "cannot report the images of this Kubernetes node to the mesh", a.sendReportIfDue(ctx))
-	if a.reporter.cluster != "" && !time.Now().Before(a.reporter.cronJobsDue) { // the cluster's size is known once it has a name
+	if a.reporter.cluster != "" && !time.Now().Before(a.reporter.jobsDue) { // the cluster's size is known once it has a name
+		a.reporter.jobsDue = time.Now().Add(jobsInterval)
+		a.logIfNew(ctx, "cannot list the pods of Jobs that have ended, so the mesh may not keep their images", a.refreshEndedJobs(ctx))
 		a.logIfNew(ctx, "cannot list the CronJobs, so the mesh keeps only the images of their pods", a.refreshCronJobs(ctx))
 	}
 }
@@ -90,35 +94,68 @@ func (a *Agent) logIfNew(ctx context.Context, message string, err error) {
 }
 
 func (a *Agent) refreshPods(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	pods, err := a.cfg.Kubernetes.ListPods(ctx, a.cfg.Machine)
 	r := &a.reporter
-	if err == nil {
-		r.pods, r.finished = splitPodImages(pods)
-		r.podsListed = time.Now()
-		r.nextReady = findNextReadyTime(pods)
-		return nil
+	own, unscheduled, err := a.listPods(ctx)
+	r.podsErr = err
+	if err != nil {
+		return err
 	}
 
-	// The mesh must go on keeping the images, but their readiness is no longer known.
-	if time.Since(r.podsListed) > reportInterval {
-		for i := range r.pods {
-			r.pods[i].State = ""
-		}
+	var waiting []admin.RunningImage
+	for _, p := range unscheduled {
+		waiting = append(waiting, listUnplacedImages(p)...)
 	}
-	return err
+
+	// A pod that has just got a machine counts once more, because that machine's agent may not have seen it yet.
+	r.pods = mergeImages(listImagesOfPods(own), waiting, r.unscheduled)
+	r.unscheduled = mergeImages(waiting)
+	r.podsListed = time.Now()
+	r.nextReady = findNextReadyTime(own)
+	return nil
 }
 
-// sendReportIfDue sends nothing until the pods have been listed once: an empty report would say that all is held.
+func (a *Agent) listPods(ctx context.Context) (own, unscheduled []kubeapi.Pod, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	// In the other order, both lists would miss a pod that gets this machine in between.
+	if isCronJobReporter(a.cfg.Machine, a.reporter.expected) {
+		if unscheduled, err = a.cfg.Kubernetes.ListUnscheduledPods(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
+	own, err = a.cfg.Kubernetes.ListPods(ctx, a.cfg.Machine)
+	return own, unscheduled, err
+}
+
+// buildReport returns the report without the cluster's name and size.
+func (a *Agent) buildReport(ctx context.Context) admin.MachineReport {
+	r := &a.reporter
+	report := admin.MachineReport{Machine: a.cfg.Machine}
+	report.Verdict, report.Cause = a.readVerdict()
+	if !r.podsListed.IsZero() {
+		report.Images = a.listImages(ctx)
+	}
+	if r.podsErr == nil || time.Since(r.podsListed) <= reportInterval {
+		return report
+	}
+
+	// The mesh must go on keeping the images, but what runs is no longer known.
+	report.Verdict = admin.MachineSilent
+	report.Cause = "its agent cannot list the pods: " + r.podsErr.Error()
+	for i := range report.Images {
+		report.Images[i].State = ""
+	}
+	return report
+}
+
 func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	r := &a.reporter
 	mesh := r.mesh.Load()
-	if mesh == nil || r.podsListed.IsZero() {
+	if mesh == nil {
 		return nil
 	}
-	report := admin.MachineReport{Machine: a.cfg.Machine, Images: a.listImages(ctx)}
-	report.Verdict, report.Cause = a.readVerdict()
+	report := a.buildReport(ctx)
 	if reflect.DeepEqual(report, r.sent) && time.Since(r.sentAt) < reportInterval {
 		return nil
 	}
@@ -136,14 +173,14 @@ func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	return nil
 }
 
-// listImages returns the images of the pods and of the runtime, then those of CronJobs, and then those of finished Jobs, as far
+// listImages returns the images of the pods and of the runtime, then those of CronJobs, and then those of ended Jobs, as far
 // as they fit into a report.
 func (a *Agent) listImages(ctx context.Context) []admin.RunningImage {
-	images := slices.Clone(a.reporter.pods)
+	var ofRuntime []admin.RunningImage
 	for _, name := range a.listRuntimeImages() {
-		images = append(images, admin.RunningImage{Name: name})
+		ofRuntime = append(ofRuntime, admin.RunningImage{Name: name})
 	}
-	images = mergeImages(images, a.reporter.cronJobs, a.reporter.finished)
+	images := mergeImages(a.reporter.pods, ofRuntime, a.reporter.cronJobs, a.reporter.ended)
 	var err error
 	if len(images) > admin.MaxReportedImages {
 		images = images[:admin.MaxReportedImages]
@@ -162,7 +199,10 @@ func (a *Agent) refreshCluster(ctx context.Context) error {
 	r.cluster = cmp.Or(r.cluster, a.cfg.Cluster)
 	if r.cluster == "" {
 		namespace, err := k.Get(ctx, "/api/v1/namespaces/"+k.Namespace)
-		if err == nil && namespace.StatusCode != http.StatusOK && namespace.StatusCode != http.StatusForbidden { // the role need not allow this
+
+		// The role need not allow this. But if it does not allow the pods either, it may be broken only for now.
+		isOptional := namespace.StatusCode == http.StatusForbidden && !r.podsListed.IsZero()
+		if err == nil && namespace.StatusCode != http.StatusOK && !isOptional {
 			err = namespace.Refusal()
 		}
 		if err != nil {

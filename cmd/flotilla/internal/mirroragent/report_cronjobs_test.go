@@ -15,7 +15,7 @@ import (
 )
 
 const cronJobs = `{"kind":"CronJobList","items":[
-{"spec":{"suspend":true,"jobTemplate":{"spec":{"template":{"spec":{
+{"metadata":{"namespace":"ns","name":"close"},"spec":{"suspend":true,"jobTemplate":{"spec":{"template":{"spec":{
   "initContainers":[{"image":"init"}],"containers":[{"image":"monthly"}]}}}}}},
 {"spec":{"jobTemplate":{"spec":{"template":{"spec":{"containers":[{"image":"other-os"}],"nodeSelector":{"kubernetes.io/os":"plan9"}}}}}}},
 {"spec":{"jobTemplate":{"spec":{"template":{"spec":{"containers":[{"image":"mainframe"}],"affinity":{"nodeAffinity":{
@@ -28,16 +28,16 @@ func TestCronJobsAreReportedIfTheRoleAllowsIt(t *testing.T) {
 	a := New(Config{Machine: "m1", Kubernetes: api, Log: slog.New(slog.DiscardHandler)})
 	a.reporter.cluster = "shop"
 	refresh := func() []admin.RunningImage {
-		a.reporter.cronJobsDue = time.Time{}
+		a.reporter.jobsDue = time.Time{}
 		a.refreshAndReport(t.Context())
 		return a.listImages(t.Context())
 	}
 	ofPods := refresh()
 	own := runtime.GOOS + "/" + runtime.GOARCH
-	want := slices.Insert(slices.Clone(ofPods), len(ofPods)-1, // the last is that of a finished Job
-		admin.RunningImage{Name: "init", Platform: own},
-		admin.RunningImage{Name: "mainframe", Platform: runtime.GOOS + "/s390x"},
-		admin.RunningImage{Name: "monthly", Platform: own})
+	want := slices.Insert(slices.Clone(ofPods), len(ofPods)-1, // the last is that of an ended Job
+		admin.RunningImage{Name: "init", Platform: own, Pod: "ns/close", Phase: admin.PodTemplate},
+		admin.RunningImage{Name: "mainframe", Platform: runtime.GOOS + "/s390x", Phase: admin.PodTemplate},
+		admin.RunningImage{Name: "monthly", Platform: own, Pod: "ns/close", Phase: admin.PodTemplate})
 	allowsCronJobs.Store(true)
 	for _, isAPIDown := range []bool{false, true} {
 		isDown.Store(isAPIDown)

@@ -14,27 +14,32 @@ import (
 // minReadyTime is how long a container must have been ready, because one that crashes is briefly ready after each start.
 const minReadyTime = 30 * time.Second
 
-// splitPodImages returns, with repetitions, the images of the pods that have not finished, and those of the finished pods of
-// Jobs. A short job may never be seen while it runs.
-func splitPodImages(pods []kubeapi.Pod) (unfinished, ofFinishedJobs []admin.RunningImage) {
+// listImagesOfPods returns the images of pods, with repetitions.
+func listImagesOfPods(pods []kubeapi.Pod) (images []admin.RunningImage) {
 	for _, p := range pods {
-		if p.Status.Phase != "Succeeded" && p.Status.Phase != "Failed" {
-			unfinished = append(unfinished, listPodImages(p)...)
-		} else if belongsToJob(p) {
-			ofFinishedJobs = append(ofFinishedJobs, listPodImages(p)...)
-		}
+		images = append(images, listPodImages(p)...)
 	}
-	return unfinished, ofFinishedJobs
+	return images
+}
+
+// findPhase returns admin.RunningImage.Phase. The template of a CronJob has no status.
+func findPhase(p kubeapi.Pod) string {
+	switch p.Status.Phase {
+	case "":
+		return admin.PodTemplate
+	case "Succeeded", "Failed":
+		return admin.PodEnded
+	}
+	return ""
 }
 
 func belongsToJob(p kubeapi.Pod) bool {
 	return slices.ContainsFunc(p.Metadata.OwnerReferences, func(owner struct{ Kind string }) bool { return owner.Kind == "Job" })
 }
 
-// isMeantToStayReady reports whether the readiness of container c says anything about a release. The template of a CronJob
-// has no phase.
+// isMeantToStayReady reports whether the readiness of container c says anything about a release.
 func isMeantToStayReady(p kubeapi.Pod, c kubeapi.Container) bool {
-	if p.Status.Phase == "" || belongsToJob(p) || !p.Metadata.DeletionTimestamp.IsZero() {
+	if findPhase(p) != "" || belongsToJob(p) || !p.Metadata.DeletionTimestamp.IsZero() {
 		return false
 	}
 	return c.RestartPolicy == "Always" || slices.Contains(p.Spec.Containers, c)
@@ -87,6 +92,7 @@ func listPodImages(p kubeapi.Pod) (images []admin.RunningImage) {
 	}
 	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers, p.Spec.EphemeralContainers) {
 		image := withRunningDigest(admin.RunningImage{Name: c.Image}, statuses[c.Name].ImageID)
+		image.NeverPulls = c.ImagePullPolicy == "Never"
 		if isMeantToStayReady(p, c) {
 			image.State = judgeContainer(p, statuses[c.Name])
 		}
@@ -95,6 +101,13 @@ func listPodImages(p kubeapi.Pod) (images []admin.RunningImage) {
 	for _, v := range p.Spec.Volumes {
 		if v.Image.Reference != "" {
 			images = append(images, admin.RunningImage{Name: v.Image.Reference})
+		}
+	}
+
+	for i := range images {
+		images[i].Phase = findPhase(p)
+		if p.Metadata.Name != "" {
+			images[i].Pod = p.Metadata.Namespace + "/" + p.Metadata.Name
 		}
 	}
 	return images
@@ -106,36 +119,60 @@ func withRunningDigest(image admin.RunningImage, imageID string) admin.RunningIm
 	host, name, err := image.ParseName()
 	idHost, id, idErr := admin.RunningImage{Name: strings.TrimPrefix(imageID, "docker-pullable://")}.ParseName()
 	switch {
-	case cmp.Or(err, idErr) != nil:
+	case cmp.Or(err, idErr) != nil, id.Digest == "":
 	case host == idHost && name.Repo == id.Repo:
 		image.Digest = id.Digest
 	default:
 		image.AliasDigest = id.Digest
+		image.AliasName = idHost + "/" + id.Repo
 	}
 	return image
 }
 
-// mergeImages returns each image of the groups once, with its worst state. It sorts each group, and keeps the order of the groups.
+// mergeImages returns each image of the groups once, with the pod that says most about it. It sorts each group, and keeps the
+// order of the groups.
 func mergeImages(groups ...[]admin.RunningImage) (merged []admin.RunningImage) {
-	compare := func(a, b admin.RunningImage) int {
-		byDigest := cmp.Or(cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.AliasDigest, b.AliasDigest))
-		return cmp.Or(cmp.Compare(a.Name, b.Name), byDigest, cmp.Compare(a.Platform, b.Platform))
-	}
-	positions := map[admin.RunningImage]int{} // in merged, by the image without its state
+	positions := map[admin.RunningImage]int{} // in merged, by the image without its pod
 	for _, group := range groups {
-		for _, image := range slices.SortedFunc(slices.Values(group), compare) {
-			image.Name = admin.Truncate(image.Name, maxImageNameSize)
+		for _, image := range slices.SortedFunc(slices.Values(group), compareImages) {
+			image = limitImageSize(image)
 			image.Platform = cmp.Or(image.Platform, runtime.GOOS+"/"+runtime.GOARCH)
-			state := image.State
-			image.State = ""
-			if _, isMerged := positions[image]; !isMerged {
-				positions[image] = len(merged)
+			key := admin.RunningImage{Name: image.Name, Digest: image.Digest, AliasDigest: image.AliasDigest, Platform: image.Platform}
+			if _, isMerged := positions[key]; !isMerged {
+				positions[key] = len(merged)
 				merged = append(merged, image)
 			}
-			if first := &merged[positions[image]]; first.State == "" || state == admin.ContainerUnready {
-				first.State = state
+
+			first := &merged[positions[key]]
+			neverPulls := first.NeverPulls && image.NeverPulls
+			if rankPod(image) > rankPod(*first) {
+				*first = image
 			}
+			first.NeverPulls = neverPulls
 		}
 	}
 	return merged
+}
+
+func compareImages(a, b admin.RunningImage) int {
+	byDigest := cmp.Or(cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.AliasDigest, b.AliasDigest))
+	return cmp.Or(cmp.Compare(a.Name, b.Name), byDigest, cmp.Compare(a.Platform, b.Platform), cmp.Compare(a.Pod, b.Pod))
+}
+
+// rankPod is highest for the worst state, and lowest for a pod that has ended.
+func rankPod(image admin.RunningImage) int {
+	if image.Phase == admin.PodEnded {
+		return -1
+	}
+	return slices.Index([]string{"", admin.ContainerReady, admin.ContainerUnready}, image.State)
+}
+
+// limitImageSize gives up the names that only explain an image before it cuts the image's own.
+func limitImageSize(image admin.RunningImage) admin.RunningImage {
+	if len(image.Name)+len(image.Pod)+len(image.AliasName) > maxImageNamesSize {
+		image.Pod = ""
+		image.AliasName = ""
+	}
+	image.Name = admin.Truncate(image.Name, maxImageNamesSize)
+	return image
 }

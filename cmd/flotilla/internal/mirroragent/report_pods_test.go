@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 )
 
-const readyPod = `{"metadata":{"name":"till"},"spec":{"containers":[{"name":"c","image":"till"}]},
+const readyPod = `{"metadata":{"namespace":"shop","name":"till"},"spec":{"containers":[{"name":"c","image":"till"}]},
 "status":{"phase":"Running","conditions":[{"type":"Ready","status":"True","lastTransitionTime":"EARLIER"}],
 "containerStatuses":[{"name":"c","ready":true,"state":{"running":{"startedAt":"EARLIER"}}}]}}`
 
@@ -85,31 +85,49 @@ func TestADigestCountsOnlyForTheRepositoryThatTheRuntimeNames(t *testing.T) {
 		want           admin.RunningImage
 	}{
 		"the same name":   {image: "a.example/app", imageID: "a.example/app@", want: admin.RunningImage{Digest: sum}},
-		"another host":    {image: "a.example/app", imageID: "b.example/app@", want: admin.RunningImage{AliasDigest: sum}},
+		"another host":    {image: "a.example/app", imageID: "b.example/app@", want: admin.RunningImage{AliasDigest: sum, AliasName: "b.example/app"}},
 		"an invalid name": {image: "a.example/App", imageID: "b.example/app@"},
 	} {
 		pod := decodePod(t, `"containers"`, `"ephemeralContainers"`, `"image":"till"`, `"image":"`+row.image+`"`,
 			`"containerStatuses":[{`, `"ephemeralContainerStatuses":[{"imageID":"`+row.imageID+sum.String()+`",`)
 		row.want.Name = row.image
+		row.want.Pod = "shop/till"
 		if got := listPodImages(pod); !slices.Equal(got, []admin.RunningImage{row.want}) {
 			t.Errorf("%s: the images are %+v, want %+v", name, got, row.want)
 		}
 	}
 }
 
-func TestAFailedPodRunsNothing(t *testing.T) {
-	if unfinished, ofJobs := splitPodImages([]kubeapi.Pod{decodePod(t, "Running", "Failed")}); len(unfinished)+len(ofJobs) > 0 {
-		t.Errorf("the images are %v and %v, want none", unfinished, ofJobs)
+func TestAnImageHasEndedOrIsNeverPulledOnlyIfThatHoldsForAllItsPods(t *testing.T) {
+	failed := decodePod(t, "Running", "Failed", `"name":"till"`, `"name":"a"`)
+	job := decodePod(t, `"name":"till"`, `"name":"job","ownerReferences":[{"kind":"Job"}]`)
+	local := decodePod(t, `"image":`, `"imagePullPolicy":"Never","image":`)
+	for name, row := range map[string]struct {
+		pods []kubeapi.Pod
+		want admin.RunningImage
+	}{
+		"a failed pod":          {[]kubeapi.Pod{failed}, admin.RunningImage{Pod: "shop/a", Phase: admin.PodEnded}},
+		"beside a running Job":  {[]kubeapi.Pod{failed, job}, admin.RunningImage{Pod: "shop/job"}},
+		"a local image":         {[]kubeapi.Pod{local}, admin.RunningImage{Pod: "shop/till", State: admin.ContainerReady, NeverPulls: true}},
+		"beside one that pulls": {[]kubeapi.Pod{local, job}, admin.RunningImage{Pod: "shop/till", State: admin.ContainerReady}},
+	} {
+		got := mergeImages(listImagesOfPods(row.pods))
+
+		row.want.Name = "till"
+		row.want.Platform = got[0].Platform
+		if !slices.Equal(got, []admin.RunningImage{row.want}) {
+			t.Errorf("%s: the images are %+v, want %+v", name, got, row.want)
+		}
 	}
 }
 
 func TestTheSameImagesMakeTheSameBoundedReport(t *testing.T) {
 	images := []admin.RunningImage{{Name: "a", Digest: "2"}, {Name: "a", Digest: "1"}, {Name: "a", AliasDigest: "2"}, {Name: "a", AliasDigest: "1"},
-		{Name: "a", Platform: "linux/386"}, {Name: "a", Platform: "linux/arm"}, {Name: strings.Repeat("b", 2*maxImageNameSize)}}
+		{Name: "a", Platform: "linux/386"}, {Name: "a", Platform: "linux/arm"}, {Name: strings.Repeat("b", 2*maxImageNamesSize)}}
 	first := mergeImages(images)
 	slices.Reverse(images)
 
-	if second := mergeImages(images); !slices.Equal(first, second) || len(first[6].Name) >= 2*maxImageNameSize {
+	if second := mergeImages(images); !slices.Equal(first, second) || len(first[6].Name) >= 2*maxImageNamesSize {
 		t.Errorf("two orders of the same images give %.20v and %.20v, want the same, with the long name cut", first, second)
 	}
 }

@@ -31,9 +31,14 @@ const podsOfM1 = `{"kind":"PodList","items":[
  "status":{"phase":"Running",
   "initContainerStatuses":[{"name":"i2","imageID":"SUM"},{"name":"i1","imageID":"docker-pullable://busybox@SUM"}],
   "containerStatuses":[{"name":"alias","imageID":"quay.io/b/other@SUM"},{"name":"c","imageID":"docker.io/library/nginx@SUM"}]}},
-{"spec":{"containers":[{"name":"c","image":"localhost:5000/debug"}]},"status":{"phase":"Pending"}},
-{"metadata":{"ownerReferences":[{"kind":"Job"}]},"spec":{"containers":[{"name":"c","image":"batch"}]},"status":{"phase":"Succeeded"}},
-{"spec":{"containers":[{"name":"c","image":"done"}]},"status":{"phase":"Succeeded"}}]}`
+{"spec":{"containers":[{"name":"c","image":"localhost:5000/debug"}]},"status":{"phase":"Pending"}}]}`
+
+const endedJobPods = `{"kind":"PodList","metadata":{"resourceVersion":"7"},"items":[
+{"metadata":{"ownerReferences":[{"kind":"Job"}]},"spec":{"containers":[{"name":"c","image":"batch"}]},"status":{"phase":"Succeeded"}}]}`
+
+const unscheduledPods = `{"items":[
+{"metadata":{"namespace":"shop","name":"pay"},"spec":{"containers":[{"name":"c","image":"pay:2"}]},"status":{"phase":"Pending"}}],
+"kind":"PodList"}`
 
 // startPodAPI serves podsOfM1 and cronJobs, or an error while isDown is set.
 func startPodAPI(t *testing.T, sum digest.Digest, isDown, allowsCronJobs *atomic.Bool) *kubeapi.Client {
@@ -41,7 +46,11 @@ func startPodAPI(t *testing.T, sum digest.Digest, isDown, allowsCronJobs *atomic
 		switch {
 		case isDown.Load():
 			http.Error(w, `{"kind":"Status","status":"Failure"}`, http.StatusServiceUnavailable)
-		case r.URL.RequestURI() == "/api/v1/pods?fieldSelector=spec.nodeName%3Dm1&resourceVersion=0":
+		case r.FormValue("fieldSelector") == "spec.nodeName=,status.phase=Pending":
+			fmt.Fprint(w, unscheduledPods)
+		case r.FormValue("labelSelector") == "job-name":
+			fmt.Fprint(w, endedJobPods)
+		case r.FormValue("fieldSelector") == "spec.nodeName=m1,status.phase!=Succeeded,status.phase!=Failed":
 			fmt.Fprint(w, strings.ReplaceAll(podsOfM1, "SUM", sum.String()))
 		case r.URL.Path == "/apis/batch/v1/cronjobs" && allowsCronJobs.Load():
 			fmt.Fprint(w, cronJobs)
@@ -83,9 +92,10 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 		a.refreshAndReport(t.Context())
 		return len(reports)
 	}
-	if countReports(true) != 0 || countReports(false) != 1 || countReports(false) != 1 {
-		t.Fatalf("%d reports; want none before the first list, and none without a change", len(reports))
+	if countReports(true) != 0 || countReports(false) != 1 || countReports(false) != 2 || countReports(false) != 2 {
+		t.Fatalf("%d reports; want none without the cluster's name, one for the pods, and one for the Jobs", len(reports))
 	}
+	<-reports
 	a.reporter.sentAt = (time.Time{})
 	if countReports(true) != 2 {
 		t.Fatal("no report while the API is down")
@@ -93,8 +103,9 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	want := admin.MachineReport{Cluster: "u1", Machine: "m1", Expected: 3, Images: []admin.RunningImage{
 		{Name: "busybox", Digest: sum}, {Name: "localhost:5000/debug", State: admin.ContainerUnready},
 		{Name: "nginx:1.27", Digest: sum, State: admin.ContainerUnready},
-		{Name: "quay.io/a/alias:1", AliasDigest: sum, State: admin.ContainerUnready},
-		{Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"}, {Name: "batch"},
+		{Name: "pay:2", State: admin.ContainerUnready, Pod: "shop/pay", Phase: admin.PodUnscheduled},
+		{Name: "quay.io/a/alias:1", AliasDigest: sum, AliasName: "quay.io/b/other", State: admin.ContainerUnready},
+		{Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"}, {Name: "batch", Phase: admin.PodEnded},
 	}}
 	want.Verdict, want.Cause = a.readVerdict()
 	for i := range want.Images {
@@ -113,7 +124,9 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	for i := range want.Images {
 		want.Images[i].State = ""
 	}
+	want.Verdict = admin.MachineSilent
+	want.Cause = `its agent cannot list the pods: the Kubernetes API answered 503 Service Unavailable: ""`
 	if got := <-reports; !reflect.DeepEqual(got, want) {
-		t.Errorf("after a minute without the API, got %+v\nwant no states: %+v", got, want)
+		t.Errorf("after a minute without the API, got %+v\nwant silence and no states: %+v", got, want)
 	}
 }
