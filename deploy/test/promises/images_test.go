@@ -103,6 +103,11 @@ func buildImage(name string) image {
 		small := buildPlatform(name, "amd64", top)
 		padded := v1.Manifest{Annotations: map[string]string{"padding": buildPadding(name)}}
 		return buildManifest(padded, small.blobs[0], small.blobs[1:]...)
+	case "rebuilt": // another index for the platforms of "index-N"
+		children := buildImage(strings.Replace(name, kind, "index", 1)).children
+		index := v1.Index{MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{children[1].Descriptor, children[0].Descriptor}}
+		index.SchemaVersion = 2
+		return image{blob: encodeBlob(index.MediaType, index), children: children}
 	case "index", "largeindex":
 		size := 600
 		if kind == "largeindex" {

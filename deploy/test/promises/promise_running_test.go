@@ -11,6 +11,9 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -22,12 +25,14 @@ type pod struct {
 	image      image
 	reported   admin.RunningImage
 	isReady    bool
+	name       string // tells apart the pods of one image
 }
 
 const olderSite = "older"
 
 // startPod starts or changes the pod of an image. It is ready unless how=crashing. how=old-agent reports no state, and with
-// a platform the runtime names that manifest in place of the index.
+// a platform the runtime names that manifest in place of the index. With "to" it names the image of the kind "rebuilt" in that
+// repository, and with how=imported a digest that it has made up. how=unscheduled and how=ended add a second pod of the image.
 func (w *world) startPod(ctx context.Context, s step) error {
 	started := pod{site: s.at, repo: s.repo, image: buildImage(s.image), isReady: s.how != "crashing"}
 	runs := started.image.Digest
@@ -41,20 +46,43 @@ func (w *world) startPod(ctx context.Context, s step) error {
 		started.reported.State = admin.ContainerReady
 	case "crashing":
 		started.reported.State = admin.ContainerUnready
+	case "imported":
+		started.reported.State = admin.ContainerReady
+		started.reported.Digest = digest.FromString(s.image)
+	case "unscheduled":
+		started.name = s.how
+		started.isReady = false
+		started.reported.State = admin.ContainerUnready
+		started.reported.Phase = admin.PodUnscheduled
+		started.reported.Digest = ""
+	case "ended":
+		started.name = s.how
+		started.reported.Phase = admin.PodEnded
 	}
-	w.removePod(s)
+	if s.to != "" {
+		_, number, _ := strings.Cut(s.image, "-")
+		started.reported.Digest = buildImage("rebuilt-" + number).Digest
+	}
+	if s.to != "" && s.to != s.repo {
+		started.reported.AliasName = w.nodeAt("shop").publicAddr() + "/" + s.to
+		started.reported.AliasDigest = started.reported.Digest
+		started.reported.Digest = ""
+	}
+
+	w.removePod(s, started.name)
 	w.pods = append(w.pods, started)
 	return w.reportPods(ctx, s.at)
 }
 
+// endPod removes the pod of an image, or with "how" that second one.
 func (w *world) endPod(ctx context.Context, s step) error {
-	w.removePod(s)
+	w.removePod(s, s.how)
 	return w.reportPods(ctx, s.at)
 }
 
-func (w *world) removePod(s step) {
+func (w *world) removePod(s step, name string) {
 	ended := buildImage(s.image).Digest
-	w.pods = slices.DeleteFunc(w.pods, func(p pod) bool { return p.site == s.at && p.image.Digest == ended })
+	w.pods = slices.DeleteFunc(w.pods, func(p pod) bool { return p.site == s.at && p.image.Digest == ended && p.name == name })
 }
 
 func (w *world) reportPods(ctx context.Context, site string) error {
@@ -134,8 +162,10 @@ func (w *world) callAsOlderSite(ctx context.Context, method, path string, body [
 }
 
 func (w *world) isBlocked(p pod) bool {
-	return slices.ContainsFunc(w.blocked, func(b blockedImage) bool { return p.image.contains(b.Digest) })
+	return !p.hasEnded() && slices.ContainsFunc(w.blocked, func(b blockedImage) bool { return p.image.contains(b.Digest) })
 }
+
+func (p pod) hasEnded() bool { return p.reported.Phase == admin.PodEnded }
 
 // judgeClaim reads a claim about pods, of which the script knows whether it is true. A false one may last until the next
 // report arrives, unless how=at-once.
@@ -187,7 +217,7 @@ func (w *world) listReportedPods() (pods []admin.RunningImage) {
 func (w *world) checkRunning(ctx context.Context, s step) error {
 	return w.judgeClaim(ctx, claimRunning, s, func() (isClaimed, isTrue bool, _ error) {
 		found, err := w.operator().WhereAtSites(ctx, s.repo, s.tag, admin.SiteSelector{Site: s.at})
-		pods := slices.DeleteFunc(slices.Clone(w.pods), func(p pod) bool { return p.site != s.at || p.repo != s.repo })
+		pods := slices.DeleteFunc(slices.Clone(w.pods), func(p pod) bool { return p.site != s.at || p.repo != s.repo || p.hasEnded() })
 		isBehind := func(p pod) bool { return !p.isReady || p.image.Digest != found.Digest }
 		return found.Running > 0, len(pods) > 0 && !slices.ContainsFunc(pods, isBehind), err
 	})

@@ -421,3 +421,16 @@ func TestDamagedLoginsAreNotOverwritten(t *testing.T) {
 		})
 	}
 }
+
+func TestRefusedLoginNamesASpaceAroundThePassword(t *testing.T) {
+	for line, isNamed := range map[string]bool{"new \r\n": true, " new\n": true, "n w\r\n": false} {
+		f := newLoginFixture(t)
+		f.stdin = strings.NewReader(line)
+
+		_, _, err := f.run(LoginCommand(), "http://PLAIN"+asAnn)
+
+		if err == nil || strings.Contains(err.Error(), "with a space") != isNamed {
+			t.Errorf("a login with %q returns %v, want a refusal that names a space: %t", line, err, isNamed)
+		}
+	}
+}
