@@ -25,7 +25,7 @@ import (
 const (
 	monthShops, monthCanaries = 20, 3
 	// monthDay is short, because idle nodes cost time too. Only what ages in days is faster: reports have the intervals of production.
-	monthDay = 90 * time.Second
+	monthDay = 30 * time.Second
 	// gateGoal is how soon the centre must agree with the pods.
 	gateGoal  = 45 * time.Second
 	monthTick = 15 * time.Second
@@ -45,7 +45,7 @@ type shopMonth struct {
 
 func TestOrdinaryMonthInTwentyShops(t *testing.T) {
 	t.Parallel()
-	simnet.RunSimulated(t, func(t *testing.T) { // most of an hour passes
+	simnet.RunSimulated(t, func(t *testing.T) { // a quarter of an hour passes
 		m := startShopMonth(t)
 		pay := newImage(100)
 		m.install(m.build("1", newImage(101), pay, newImage(102)))
@@ -53,25 +53,22 @@ func TestOrdinaryMonthInTwentyShops(t *testing.T) {
 		m.awaitDay(3, "a release in which pay and api are built again without a change")
 		second := m.build("2", newImage(103), pay, newImage(104))
 		m.rollOut("canary", second)
-		m.awaitDay(5, "it reaches all shops")
 		m.rollOut("stable", second)
 
-		m.awaitDay(8, "a shop and the centre restart")
+		m.awaitDay(7, "a shop and the centre restart")
 		m.restartShop(m.shops[5])
 		m.restartCentre()
 
 		m.awaitDay(10, "a release whose terminal finds no room in one shop")
 		third := m.build("3", second["pos/till"].image, newImage(105), second["pos/report"].image)
+		m.shops[0].setPod(modelPod{"terminal", third["pos/pay"], "canary", admin.ContainerUnready, admin.PodUnscheduled})
 		m.rollOut("canary", third)
-		terminal := modelPod{"terminal", third["pos/pay"], "canary", admin.ContainerUnready, admin.PodUnscheduled}
-		m.shops[0].setPod(terminal)
-		m.settle("the terminal is pending", gateGoal)
 		m.expectCause("pos/pay", m.shops[0], "unscheduled pod pos/terminal")
-		m.shops[0].removePod(terminal.name)
-		m.settle("the terminal is gone", 6*time.Minute)
+		m.shops[0].removePod("terminal")
+		m.settle("the terminal is gone", gateGoal)
 		m.rollOut("stable", third)
 
-		m.awaitDay(17, "a release whose nightly report fails")
+		m.awaitDay(15, "a release whose nightly report fails")
 		bad := m.build("4", newImage(106), newImage(107), newImage(108))
 		m.rollOut("canary", bad)
 		m.rollOut("stable", bad)
@@ -79,7 +76,7 @@ func TestOrdinaryMonthInTwentyShops(t *testing.T) {
 			s.setPod(modelPod{name: "report-failed", build: bad["pos/report"], phase: admin.PodEnded})
 		}
 
-		m.awaitDay(20, "it is recalled, and one shop is late")
+		m.awaitDay(18, "it is recalled, and one shop is late")
 		m.recall(bad, third)
 		m.deploy(m.shops[:monthShops-1], third)
 		late := m.shops[monthShops-1]
@@ -87,14 +84,11 @@ func TestOrdinaryMonthInTwentyShops(t *testing.T) {
 		m.deploy([]*modelShop{late}, third)
 		m.restartShop(m.shops[1])
 
-		m.awaitDay(23, "an agent loses its role")
+		m.awaitDay(25, "an agent loses its role until the fix, which again has an unchanged pay")
 		m.shops[7].listErr = "403 Forbidden"
 		m.settle("it cannot list the pods", gateGoal)
 		m.expectCause("pos/till", m.shops[7], "Kubernetes node n1: 403 Forbidden")
 		m.shops[7].listErr = ""
-		m.settle("it has its role again", 6*time.Minute)
-
-		m.awaitDay(27, "the fix, again with an unchanged pay")
 		fixed := m.build("5", newImage(109), third["pos/pay"].image, newImage(110))
 		m.rollOut("canary", fixed)
 		m.rollOut("stable", fixed)

@@ -126,7 +126,8 @@ func judgeRuns(containers running.Containers, served map[string][]servedTag) (si
 		Silence: containers.Silence, BlockedPods: containers.BlockedPods, AwaitsAgents: containers.AwaitsAgents,
 	}
 	for _, id := range slices.Concat(runs.Unready, runs.Unknown) {
-		details.Causes = append(details.Causes, sitelist.RunCause{ID: id, Text: verdicts[id].cause, IsImported: verdicts[id].isImported})
+		cause := sitelist.RunCause{ID: id, Text: verdicts[id].cause, IsImported: verdicts[id].isImported}
+		details.Causes = append(details.Causes, cause)
 	}
 	return runs.Limit(), details.Trim()
 }

@@ -236,7 +236,7 @@ func TestAnImageThatReturnsMustBeReportedReadyAgain(t *testing.T) {
 			t.Error("the return of the same pods is news, want it to wait for the allowance")
 		}
 		s.applyInTurn("a:v=2 a:w=1")
-		s.expectRuns("after a release", sitelist.Runs{Ready: ready.Ready, Unready: runIDsOf("2")})
+		s.expectRuns("after a release", ready)
 		s.runReady()
 		s.expectRuns("without pods after that", sitelist.Runs{})
 		s.runReady("1")

@@ -270,8 +270,11 @@ func TestWhatAnObservationKeepsOfRunningProblems(t *testing.T) {
 		wantBlocked []string
 		wantSince   time.Time
 	}{
-		"new runs":          {sitelist.Report{Runs: &sitelist.Runs{Blocked: recent}}, earlier, recent, time.Time{}},
-		"a restarted site":  {sitelist.Report{Runs: &sitelist.Runs{IsPartial: true}, RunDetails: sitelist.RunDetails{AwaitsAgents: true}}, earlier, old, time.Time{}},
+		"new runs": {sitelist.Report{Runs: &sitelist.Runs{Blocked: recent}}, earlier, recent, time.Time{}},
+		"a restarted site": {
+			sitelist.Report{Runs: &sitelist.Runs{IsPartial: true}, RunDetails: sitelist.RunDetails{AwaitsAgents: true}},
+			earlier, old, time.Time{},
+		},
 		"a silent machine":  {sitelist.Report{Runs: &sitelist.Runs{IsPartial: true}}, earlier, nil, time.Time{}},
 		"only a count":      {sitelist.Report{Running: sitelist.RunningSummary{Blocked: 1}}, earlier, old, time.Time{}},
 		"an unstored image": {sitelist.Report{Running: sitelist.RunningSummary{Images: 1}}, time.Time{}, nil, now},

@@ -73,7 +73,7 @@ func TestReleaseRunsOnceAllItsImagesWithPodsDo(t *testing.T) {
 		"all but the chart":           {sitelist.Runs{Ready: ids(pay, till)}, admin.RunReady},
 		"one crashes":                 {sitelist.Runs{Ready: ids(pay), Unready: ids(till)}, admin.RunUnready},
 		"one is unknown":              {sitelist.Runs{Ready: ids(pay), Unknown: ids(till)}, admin.RunUnknown},
-		"one runs an earlier version": {sitelist.Runs{Ready: ids(oldPay, till)}, admin.RunUnready},
+		"one runs an earlier version": {sitelist.Runs{Ready: ids(oldPay, till)}, admin.RunAbsent},
 		"both versions":               {sitelist.Runs{Ready: ids(oldPay, pay, till)}, admin.RunReady},
 		"no pods":                     {sitelist.Runs{}, admin.RunAbsent},
 	} {

@@ -222,7 +222,9 @@ func appendIfFew(names []string, name string) []string {
 
 // findCauses returns why each variant of images is not held, or "" if it is. isPending has those whose blobs are all there,
 // and whose pin is only a matter of seconds, as after every release.
-func (r resolver) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (causes map[image]string, isPending map[image]bool, _ error) {
+func (r resolver) findCauses(
+	ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string,
+) (causes map[image]string, isPending map[image]bool, _ error) {
 	s := r.service
 	causes = map[image]string{}
 	isPending = map[image]bool{}
@@ -280,9 +282,11 @@ func (r resolver) listNeededReferences(ctx context.Context, i image, u *union) [
 	return i.listReferences()
 }
 
-// listLinkedBlobs returns the blobs of refs, or why the repository of i cannot serve
-// them. failure is why the leader could not fetch a manifest, if it has tried.
-func (s *Service) listLinkedBlobs(ctx context.Context, i image, refs []oci.Reference, failure string) (blobs []digest.Digest, cause string) {
+// listLinkedBlobs returns the blobs of refs, or why the repository of i cannot serve them. failure is why the leader
+// could not fetch a manifest, if it has tried.
+func (s *Service) listLinkedBlobs(
+	ctx context.Context, i image, refs []oci.Reference, failure string,
+) (blobs []digest.Digest, cause string) {
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
 	defer cancel()
 	for _, ref := range refs {

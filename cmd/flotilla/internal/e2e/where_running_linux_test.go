@@ -15,7 +15,7 @@ import (
 
 // reportPod tells a site without accounts that its only machine runs version v1 of pos/till.
 func (c *releaseCentre) reportPod(site *releaseCentre, state string) {
-	image := admin.RunningImage{Name: site.addr + "/" + nameVersion("pos/till", "v1"), State: state}
+	image := admin.RunningImage{Name: site.addr + "/" + nameVersion("pos/till", "v1"), State: state, Pod: "pos/till-1"}
 	report := admin.MachineReport{Machine: "till", Verdict: admin.MachineUsesMesh, Images: []admin.RunningImage{image}}
 	c.must(client.New(client.Config{Server: "http://" + site.addr}).ReportMachine(c.Context(), report))
 }
@@ -29,7 +29,9 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	const gate = "where pos/till:stable --site shop-* --running"
 	c.reportPod(site, admin.ContainerUnready)
 	c.awaitOutput("edge show shop-2", "yes; pods: unready")
+	c.ok("edge show shop-2", "pods: sha256:.*a container is not ready in pod pos/till-1 on till")
 	c.expect(commands.ExitFailed, gate+" --percent 50", "complete at 2 of 2", "running at 0 sites, not ready at 1, unknown at 1",
+		"shop-2: unready; a container is not ready in pod pos/till-1 on till",
 		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; sites required by --percent: 1")
 
 	c.reportPod(site, admin.ContainerReady)
@@ -50,7 +52,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.expect(commands.ExitFailed, fmt.Sprintf("where pos/deploy@%s --site * --running --wait 1h", digest.FromString(artifact)), "never runs")
 
 	c.ok("block add " + nameVersion("pos/till", "v1") + " --reason bad")
-	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*STILL RUNNING AT.*shop-2`)
+	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*STILL RUNNING AT.*shop-2.* in pod pos/till-1 on till`)
 	c.expect(commands.ExitFailed, "status", "health .*blocked", "A blocked image still runs at shop-2")
 	c.expect(commands.ExitFailed, "status --json", `"health": ?"[^"]*blocked`, "blocked-running")
 	c.ok("status --node-only")
@@ -58,6 +60,6 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.wantOnPage("/", "Health: not ok")
 	c.ok("edge list", "running images that are blocked: 1")
 	c.ok("edge show shop-2", "blocked but running: sha256:")
-	site.expect(commands.ExitFailed, "machines", `BLOCKED DIGEST`, "1 running image is blocked")
-	site.ok("block list", "this mesh", "till machine")
+	site.expect(commands.ExitFailed, "machines", `BLOCKED DIGEST`, "in pod pos/till-1 on till", "1 running image is blocked")
+	site.ok("block list", "this mesh", "till machine .* in pod pos/till-1 on till")
 }
