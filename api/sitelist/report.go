@@ -95,6 +95,8 @@ type Report struct {
 	// the Runs themselves only after a change, and when the centre has asked for them with a ReportResponse.
 	RunsHash string `json:"runsHash,omitempty"`
 	Runs     *Runs  `json:"runs,omitempty"`
+	// RunDetails is not part of Runs, because sites share those.
+	RunDetails RunDetails `json:"runDetails,omitzero"`
 	// OwnSites is zero unless other sites follow this one.
 	OwnSites OwnSites `json:"ownSites,omitzero"`
 	// CostID changes with the site's Cost, and is empty if it reports none. A report has the Cost itself only after
@@ -162,6 +164,7 @@ func (r Report) Trim() Report {
 	for i, line := range r.RunningProblems {
 		r.RunningProblems[i] = trimMessage(line)
 	}
+	r.RunDetails = r.RunDetails.Trim()
 	r.IncompleteCount = max(r.IncompleteCount, len(r.Incomplete))
 	r.LeavingCount = max(r.LeavingCount, len(r.Leaving))
 	if !isWord(r.CostID) {

@@ -108,6 +108,7 @@ func observeInventory(inventory admin.Inventory, prefix string, sent sentLists, 
 	if receipt := inventory.Receipt; receipt != nil {
 		o.Report = receipt.Report.Trim()
 		o.Report.Runs = nil
+		o.Report.RunDetails = sitelist.RunDetails{}
 		o.Inventory.Applied = receipt.Applied
 		o.Report.Incomplete = o.Report.Incomplete[:min(len(o.Report.Incomplete), maxInventoryItems)]
 		if o.Report.Use.IsWhole() {

@@ -113,6 +113,7 @@ func (o observation) withoutImages() observation {
 	o.Report.Incomplete = nil
 	o.Report.Leaving = nil
 	o.Report.RunningProblems = nil
+	o.Report.RunDetails = sitelist.RunDetails{}
 	o.Report.Use.Images = nil
 	o.Report.Runs = nil
 	return o

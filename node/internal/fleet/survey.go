@@ -93,7 +93,7 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 					response.Online = append(response.Online, s.name)
 				}
 				continue
-			case isForOneSite:
+			case isForOneSite, request.WantsUse && !heard.Report.RunDetails.IsZero():
 			case heard.Report.IncompleteCount+heard.Report.LeavingCount == 0 && !heard.Reported.After(r.summaryOf(s).Reported): // the caller has that summary too
 				heard = observation{Generation: heard.Generation, LastContact: heard.LastContact, RunsReported: heard.RunsReported}
 			case request.Repo != "":

@@ -50,6 +50,9 @@ func printMachines(out io.Writer, list admin.MachineList) error {
 	var blocked, images, machines []string
 	for _, i := range list.Images {
 		row := fmt.Sprintf("%s\t%s\t%s\t%s", i.Name, cmp.Or(cli.ShortDigest(i.Digest), "-"), cmp.Or(strings.Join(i.Machines, ","), "-"), i.Cause)
+		if len(i.Pods) > 0 {
+			row += ";" + admin.DescribePods(i.Pods[:1])
+		}
 		if i.Blocked != "" {
 			blocked = append(blocked, row)
 		} else if !i.Held {
