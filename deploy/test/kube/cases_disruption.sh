@@ -73,7 +73,7 @@ case_unsafe_upgrade() {
   run_private_app before
   start_load
 
-  helm upgrade flotilla "$chart" "${values[@]}" --set "image.tag=$image_tag"
+  helm upgrade flotilla "$chart" "${values[@]}" --set "image.tag=$image_tag,featureLevel=12" # for the rollback
   await_healthy 3
   run_private_app upgraded
   eventually 60 warns_of mesh-open .

@@ -17,8 +17,7 @@ one_repository() {
 # works_at_held_level: all nodes are upgraded and hold the level. They take pushes and a pin, and make a backup.
 works_at_held_level() {
   has_level "$level"
-  # Both builds have the same level, so the flag holds nothing back.
-  manage status --json | jq -e 'any(.members[]; .levelHeld) | not'
+  manage status --json | jq -e 'all(.members[]; .levelHeld)'
 
   one_repository
   manage pin add --zone default --repo 'held/**'

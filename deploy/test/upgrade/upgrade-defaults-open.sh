@@ -98,9 +98,10 @@ check_open_mesh() {
   asking=("${proxied[@]}")
   spawn proxied pulling
 
+  # The nodes hold their level, because they return to the release below.
   flotilla=$today
   for node in "${nodes[@]}"; do
-    with_misspelt_variable restart "$node"
+    FLOTILLA_FEATURE_LEVEL=$level with_misspelt_variable restart "$node"
     try "open-node$node" stays_open
   done
   try open-status names_open_states

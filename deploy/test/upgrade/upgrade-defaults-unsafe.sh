@@ -212,13 +212,14 @@ check_unsafe_entries() {
   for name in shop paused; do site_start "$name" "$released"; done
   try unsafe-released-sites pause_site
 
+  # The nodes and the sites hold their level, because they return to the release below.
   start_load
   flotilla=$today
   for node in "${nodes[@]}"; do
-    restart "$node"
+    FLOTILLA_FEATURE_LEVEL=$level restart "$node"
     try "unsafe-node$node" centre_holds "node$node"
   done
-  for name in shop paused; do site_start "$name" "$today"; done
+  for name in shop paused; do FLOTILLA_FEATURE_LEVEL=$level site_start "$name" "$today"; done
   try unsafe-sites upgraded_sites_hold
   try unsafe-status names_unsafe_entries
   try unsafe-changes takes_changes_beside_unsafe_entries
