@@ -219,6 +219,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"a key to distrust", "DELETE", "/flotilla/v1/bundles/trust", 400, denied, denied, denied, login},
 			{"an upstream to set offline", "PUT", "/flotilla/v1/upstreams/offline?host=a.example", 400, denied, denied, denied, login},
 			{"an upstream to set online", "DELETE", "/flotilla/v1/upstreams/offline?host=a.example", 400, denied, denied, denied, login},
+			{"an image to admit", "POST", "/flotilla/v1/upstreams/admit?repo=a.example/app", 400, denied, denied, denied, login},
 			{"a take-over", "PUT", "/flotilla/v1/upstreams/takeover?host=a.example", 400, denied, denied, denied, login},
 			{"a take-over to undo", "DELETE", "/flotilla/v1/upstreams/takeover?host=a.example", 400, denied, denied, denied, login},
 			{"syncs", "GET", "/flotilla/v1/syncs", ok, denied, denied, denied, login},

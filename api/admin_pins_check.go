@@ -76,7 +76,7 @@ func (s *server) checkImageAvailable(ctx context.Context, name admin.ImageName) 
 
 func (s *server) resolveOrFetchImage(ctx context.Context, name string, ref oci.Reference) (repo string, d digest.Digest, err error) {
 	if repo, isMirrored := s.Mirror.Resolve("", name); isMirrored {
-		d, _, err = s.Mirror.Manifest(ctx, repo, ref)
+		d, _, err = s.Mirror.ManifestOfAge(ctx, repo, ref)
 		return repo, d, err
 	}
 

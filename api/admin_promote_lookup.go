@@ -87,7 +87,7 @@ func (p *promotionPlan) lookUp(ctx context.Context, lookup sourceLookup) (answer
 	case lookup.isReferrers:
 		answer.referrers, answer.err = p.listStoredReferrers(ctx, ref.Digest)
 	case p.isMirrored:
-		answer.digest, answer.warning, answer.err = p.server.Mirror.Manifest(ctx, p.from, ref)
+		answer.digest, answer.warning, answer.err = p.server.Mirror.ManifestOfAge(ctx, p.from, ref)
 	case ref.Digest != "":
 		answer.digest = ref.Digest
 	default:

@@ -3,6 +3,8 @@ package api
 import (
 	"net/http"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -42,4 +44,20 @@ func (s *server) removeUpstream(w http.ResponseWriter, r *http.Request) error {
 	}
 	requestStateFrom(r).subject = host
 	return writeJSON(w, http.StatusOK, result)
+}
+
+// admitImage handles POST /flotilla/v1/upstreams/admit?repo=&digest=.
+func (s *server) admitImage(w http.ResponseWriter, r *http.Request) error {
+	repo := r.URL.Query().Get("repo")
+	d, err := digest.Parse(r.URL.Query().Get("digest"))
+	if repo == "" || err != nil {
+		return oci.ErrUnsupported.Because("the parameters repo and digest are required, and the digest must be whole")
+	}
+
+	done, err := s.Admin.Switch.AdmitImage(r.Context(), requestStateFrom(r).accountName, repo, d)
+	if err != nil {
+		return err
+	}
+	requestStateFrom(r).subject = done.Repository + "@" + d.String()
+	return writeJSON(w, http.StatusOK, done)
 }

@@ -77,7 +77,10 @@ type Mirror interface {
 	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
 	// manifest. If the upstream could not confirm a cached result, warning gives its age.
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
-	// RecheckTag is Manifest for a tag, but ignores the cached result of the last check, and is no pull.
+	// ManifestOfAge is Manifest for a command. It returns ErrManifestUnknown for a new tag that waits for its
+	// upstream's minimum age, which only a pull may get.
+	ManifestOfAge(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
+	// RecheckTag is ManifestOfAge for a tag, but ignores the cached result of the last check, and is no pull.
 	RecheckTag(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
 	// Tags returns all tags of a mirrored repository in byte order, and Referrers all manifests
 	// whose subject is the given digest. If the upstream could not be asked, both return only local

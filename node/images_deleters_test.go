@@ -95,6 +95,16 @@ func listStayReasons() []stayReason {
 			l.collectPulls()
 		}},
 		{name: "attached", reason: deletion.AttachedElsewhere, give: func(*deletionLab, specimen) {}}, // see addSpecimen
+		{name: "waiting", reason: deletion.Waiting, give: func(l *deletionLab, s specimen) { // last, because other new tags would wait too
+			l.setMinAge(l.upstream, 1000*time.Hour)
+			l.upstream.Tag(s.name, "next", s.index.Digest)
+			_, _, err := l.node.mirror.Manifest(l.t.Context(), s.repo, oci.Reference{Tag: "next"})
+			l.must(err)
+
+			l.upstream.Image(s.name, "amd64", []int{300}, "next")
+			_, _, err = l.node.mirror.RecheckTag(l.t.Context(), s.repo, "next")
+			checkErrorText(l.t, "a check of the moved tag", err, "minimum age")
+		}},
 	}
 }
 
@@ -131,7 +141,7 @@ func justify(pairs ...string) map[string]string {
 
 func listAutomaticDeleters() []automaticDeleter {
 	const (
-		imageColumns  = "pinned-digest running-digest at-site previous older-release earlier-digest second-tag attached"
+		imageColumns  = "pinned-digest running-digest at-site previous older-release earlier-digest second-tag attached waiting"
 		keepsImage    = "the reason keeps the image, and not this name for it"
 		followsOrigin = "a pin of whole repositories holds what their origin has, or the disk would only fill"
 		onlyDeltaBase = "that site has its own copy; this one would only be the base of a delta"

@@ -76,7 +76,9 @@ func (s upstreamSeries) flush(out scrape) {
 // collectUpstreamHealth exports what is wrong with each upstream. Every node reports all upstreams.
 func (n *Node) collectUpstreamHealth(out upstreamSeries) {
 	unreachable := n.mirror.ListUnreachable()
+	waiting, _ := n.mirror.ListWaiting() // other metrics show metadata that cannot be read
 	for host, h := range n.mirror.UpstreamHealth() {
+		out.gauge("upstream_waiting_tags", "Tags that wait for the minimum age of the upstream.", float64(len(waiting[host])), label{"upstream", host})
 		out.mergedBy(math.Max).gauge("upstream_anonymous_denied", "1 if clients without a login may pull no image of the upstream, unless it was added with --expect-login.", boolToFloat(h.IsLoginUnexpected), label{"upstream", host})
 		out.mergedBy(math.Max).gauge("upstream_unreachable", "1 if the upstream does not answer the probes that this node sends after a failed or late request.", boolToFloat(unreachable[host] != ""), label{"upstream", host})
 		out.mergedBy(math.Max).gauge("upstream_secret_unreadable", "1 if this node cannot decrypt the password or client key of the upstream, as after a restore into a new mesh.", boolToFloat(h.SecretError != nil), label{"upstream", host})

@@ -35,6 +35,7 @@ func (n *Node) mirrorFeature() feature {
 			// A run that a restart has interrupted continues once gossip has found its coordinator.
 			{name: "start syncs", interval: time.Minute, firstDelay: 5 * time.Second, run: n.mirror.StartSyncs},
 			{name: "finish take-overs", interval: time.Minute, run: n.mirror.FinishTakeOvers},
+			{name: "end waits for a minimum age", interval: 5 * time.Second, leaderOnly: true, run: n.mirror.EndWaits},
 		},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
@@ -115,6 +116,13 @@ func (c mirrorCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
 
 func (c mirrorCatalog) DeleteTag(ctx context.Context, repo, tag string) (everywhere bool, err error) {
 	return c.Catalog.DeleteTag(metadata.WithSingleZone(ctx), repo, tag)
+}
+
+// bundleMirror implements bundle.Mirror. An export is no pull, so a new tag waits for its minimum age.
+type bundleMirror struct{ *mirror.Mirror }
+
+func (m bundleMirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
+	return m.ManifestOfAge(ctx, repo, ref)
 }
 
 // Upstreams implements api.UpstreamKeeper. It replaces the coordinators' IDs by names.

@@ -156,6 +156,9 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	if p, err = running.Protect(p, from); err != nil {
 		return p, err
 	}
+	if p, err = mirror.ProtectWaiting(p, from); err != nil {
+		return p, err
+	}
 	return n.siteLedger.ProtectFromRetention(p)
 }
 

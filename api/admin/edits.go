@@ -22,6 +22,7 @@ type UpstreamEdit struct {
 	CacheCopies *int           `json:"cacheCopies,omitempty"`
 	Allow       []string       `json:"allow,omitzero"`
 	Deny        []string       `json:"deny,omitzero"`
+	MinAge      *time.Duration `json:"minAge,omitempty"`
 	CheckAfter  *time.Duration `json:"checkAfter,omitempty"`
 	CA          *string        `json:"ca,omitempty"`
 	Zones       []string       `json:"zones,omitzero"`
@@ -41,6 +42,7 @@ func (e UpstreamEdit) Apply(u Upstream) Upstream {
 	overwrite(&u.CacheCopies, e.CacheCopies)
 	overwriteList(&u.Allow, e.Allow)
 	overwriteList(&u.Deny, e.Deny)
+	overwrite(&u.MinAge, e.MinAge)
 	overwrite(&u.CheckAfter, e.CheckAfter)
 	overwrite(&u.CA, e.CA)
 	overwriteList(&u.Zones, e.Zones)

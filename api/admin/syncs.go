@@ -103,6 +103,7 @@ type SyncStatus struct {
 	Failed           int   `json:"failed"`             // tags and repositories that could not be copied
 	Skipped          int   `json:"skipped,omitempty"`  // tags counted in Failed whose format is not supported, such as schema 1
 	Partial          int   `json:"partial,omitempty"`  // tags whose index names images that the upstream lacks; with Platforms, these fail instead
+	Waiting          int   `json:"waiting,omitempty"`  // tags whose new image has not reached the upstream's minimum age
 	Shadowed         int   `json:"shadowed,omitempty"` // repositories left out because the mesh or another upstream has the same name
 
 	// Failures describes the first few of the failures counted in Failed.

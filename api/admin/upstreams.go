@@ -42,6 +42,10 @@ type Upstream struct {
 	Allow []string `json:"allow,omitempty" yaml:"allow,flow,omitempty"`
 	Deny  []string `json:"deny,omitempty" yaml:"deny,flow,omitempty"`
 
+	// MinAge is how long the mesh must have known an image under a tag before that tag gets it. A pull by digest, and
+	// the first pull of a new tag, do not wait.
+	MinAge time.Duration `json:"minAge,omitempty" yaml:"minAge,omitempty"`
+
 	CheckAfter time.Duration `json:"checkAfter,omitempty" yaml:"checkAfter,omitempty"` // how long a resolved tag is cached; zero means one minute
 	CA         string        `json:"ca,omitempty" yaml:"ca,omitempty"`                 // PEM certificates to trust in addition to the system's
 	Zones      []string      `json:"zones,omitempty" yaml:"zones,flow,omitempty"`      // zones whose nodes may contact the upstream; empty means all
@@ -72,6 +76,7 @@ func (u Upstream) Describe() string {
 	add("cacheCopies", u.CacheCopies, u.CacheCopies > 1)
 	add("allow", "["+strings.Join(u.Allow, ", ")+"]", len(u.Allow) > 0)
 	add("deny", "["+strings.Join(u.Deny, ", ")+"]", len(u.Deny) > 0)
+	add("minAge", u.MinAge, u.MinAge != 0)
 	add("checkAfter", u.CheckAfter, u.CheckAfter != 0 && u.CheckAfter != time.Minute)
 	add("ca", digest.FromString(strings.TrimSpace(u.CA)).Encoded()[:12], u.CA != "")
 	add("zones", "["+strings.Join(u.Zones, ", ")+"]", len(u.Zones) > 0)
@@ -104,6 +109,8 @@ type UpstreamStatus struct {
 	Adopting bool `json:"adopting,omitempty"`
 	// NeedsLogin reports that the access policy lets anonymous clients pull none of its images.
 	NeedsLogin bool `json:"needsLogin,omitempty"`
+	// Waiting has the tags that wait for MinAge.
+	Waiting []WaitingTag `json:"waiting,omitempty"`
 }
 
 // UpstreamChange is the response to adding, changing or removing an upstream.

@@ -21,6 +21,11 @@ func (Mirror) Resolve(string, string) (string, bool) { return "", false }
 // Pushes implements api.Mirror.
 func (Mirror) Pushes(string) error { return oci.ErrUnsupported }
 
+// ManifestOfAge implements api.Mirror.
+func (Mirror) ManifestOfAge(context.Context, string, oci.Reference) (digest.Digest, string, error) {
+	return "", "", oci.ErrUnsupported
+}
+
 // RecheckTag implements api.Mirror.
 func (Mirror) RecheckTag(context.Context, string, string) (digest.Digest, string, error) {
 	return "", "", oci.ErrUnsupported

@@ -203,6 +203,11 @@ func (UpstreamSwitch) TakeOver(context.Context, string, string, bool) (admin.Ups
 	return admin.UpstreamChange{}, oci.ErrUnsupported
 }
 
+// AdmitImage implements api.UpstreamSwitch.
+func (UpstreamSwitch) AdmitImage(context.Context, string, string, digest.Digest) (admin.ImageAdmission, error) {
+	return admin.ImageAdmission{}, oci.ErrUnsupported
+}
+
 // UndoTakeOver implements api.UpstreamSwitch.
 func (UpstreamSwitch) UndoTakeOver(context.Context, string, string) (admin.UpstreamChange, error) {
 	return admin.UpstreamChange{}, oci.ErrUnsupported

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/url"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
@@ -49,6 +51,12 @@ func (c *Client) SetUpstreamOffline(ctx context.Context, host string, isOffline 
 		method = http.MethodPut
 	}
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: method, path: upstreamsPath + "/offline", query: url.Values{"host": {host}}})
+}
+
+// AdmitImage ends the wait of a mirrored image for its upstream's minimum age.
+func (c *Client) AdmitImage(ctx context.Context, repo string, d digest.Digest) (admin.ImageAdmission, error) {
+	query := url.Values{"repo": {repo}, "digest": {d.String()}}
+	return callJSON[admin.ImageAdmission](ctx, c, request{method: http.MethodPost, path: upstreamsPath + "/admit", query: query})
 }
 
 // TakeOver makes the repositories of an upstream the mesh's own, under their old names. Unless

@@ -38,6 +38,8 @@ type lookupRequest struct {
 	ChecksBlock bool `json:"checksBlock,omitempty"`
 	// IsRecheck makes the coordinator ask the upstream for a tag although its last answer has not expired.
 	IsRecheck bool `json:"recheck,omitempty"`
+	// IsNoPull is set if a command waits for the answer, so that it does not count as the first pull of a new tag.
+	IsNoPull bool `json:"noPull,omitempty"`
 
 	List string `json:"list,omitempty"` // listTags, or listReferrers for the referrers of Reference
 	// Listed is set if the mesh has its own list to fall back on, so that the coordinator need not
@@ -71,6 +73,8 @@ type lookupRequest struct {
 }
 
 func (q lookupRequest) cause() string { return cmp.Or(q.Cause, CausePull) }
+
+func (q lookupRequest) isPull() bool { return q.Cause == "" && !q.IsNoPull }
 
 // lookupKind is what a lookupRequest asks for.
 type lookupKind int
@@ -127,6 +131,10 @@ type lookupResult struct {
 	Warning   string        `json:"warning,omitempty"`
 	Confirmed time.Time     `json:"confirmed,omitzero"`
 	Good      time.Duration `json:"good,omitempty"` // how long the sender may cache the result
+
+	// IsWaiting is set if the tag waits for the minimum age. IsUnset is set too if the mesh has no such tag yet.
+	IsWaiting bool `json:"waiting,omitempty"`
+	IsUnset   bool `json:"unset,omitempty"`
 
 	// RefusedFor is how long the upstream has refused the account. Denied is now less that time.
 	RefusedFor time.Duration `json:"refusedFor,omitempty"`
@@ -200,6 +208,9 @@ type upstreamClient struct {
 	plannedMoves    work.Cache[pendingMove, struct{}] // moves that were recently found to be too early
 	deferredStores  work.Tasks[reference]             // manifests and tags that wait for a quorum
 
+	waitFetches       work.Tasks[waitFetch]           // background downloads for waiting tags
+	recentWaitFetches work.Cache[waitFetch, struct{}] // those that need not be repeated now
+
 	silence silenceDetector
 
 	mu           sync.Mutex // guards the fields below
@@ -217,6 +228,16 @@ type confirmation struct {
 	digest digest.Digest
 	at     time.Time
 	ttl    time.Duration // how long after that time the tag needs no new check
+
+	// If the tag waits for the minimum age, digest is the image that it serves meanwhile; see tag_waiting.go.
+	isWaiting  bool
+	isUnset    bool // the mesh has no such tag yet
+	isUnserved bool // nobody has pulled the tag, so digest is the image that waits
+}
+
+// toResult returns the answer to a lookup, which the sender may cache for good.
+func (c confirmation) toResult(good time.Duration) lookupResult {
+	return lookupResult{Digest: c.digest, Confirmed: c.at, Good: good, IsWaiting: c.isWaiting, IsUnset: c.isUnset}
 }
 
 // dispatchLookup answers the request q as the coordinator, by calling the handler for its kind.
@@ -231,7 +252,11 @@ func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (l
 	case kindMoves:
 		return lookupResult{Moving: o.listMovingImages(q.Repo)}, nil
 	case kindList:
-		return o.lookupList(ctx, q)
+		f, err := o.lookupList(ctx, q)
+		if err != nil {
+			return f, err
+		}
+		return o.holdBackYoungTags(ctx, q, f), nil
 	}
 	ref, err := oci.ParseReference(q.Reference)
 	if err != nil {
@@ -277,11 +302,18 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if last.ttl > o.m.Pause && o.m.mayBeRecalled(o.u, q.Repo, last.digest) {
 		last.ttl = o.m.Pause
 	}
+	if last.isUnserved && q.isPull() { // a first pull must be recorded
+		last.ttl = 0
+	}
 	if left := last.ttl - time.Since(last.at); left > 0 && !q.IsRecheck && o.m.canServeManifest(q.Repo, last.digest) {
-		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
+		return last.toResult(left), nil
+	}
+	flight := key
+	if o.u.MinAge > 0 && !q.isPull() { // only a pull may be served a new tag
+		flight.name += " no pull"
 	}
 	refresh := func(ctx context.Context) (lookupResult, error) {
-		return o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
+		return o.shareLookup(ctx, o.scopedKey(ctx, flight), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	}
 	if q.IsAttachment && q.Have == "" {
 		return o.resolveUncachedAttachmentTag(ctx, key, refresh)
@@ -344,10 +376,25 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if stored != "" {
 		o.m.trackDeletion(ctx, key, err)
 	}
+	if oci.IsManifestUnknown(err) {
+		o.dropSighting(ctx, key)
+	}
 	if err != nil {
 		return f, o.cacheFailure(ctx, key, err)
 	}
 	head.Digest = o.m.chooseImage(key, head.Digest)
+
+	answer := tagAnswer{tag: key, stored: stored, atUpstream: head.Digest, isPull: q.isPull()}
+	if !hasQuorum && stored != "" && stored == o.m.findFirstPulled(key) { // stored is q.Have then, and no tag
+		answer.stored = ""
+	}
+	switch verdict, err := o.decideOnAge(ctx, answer); {
+	case err != nil:
+		return f, err
+	case verdict.isWaiting:
+		return o.answerWaitingTag(ctx, q, answer, verdict.served, now)
+	}
+
 	lag := lagNone
 	if stored != head.Digest {
 		if f.Fetched, lag, err = o.moveTagOrPassThrough(ctx, q, stored, head.Digest, hasQuorum); err != nil {
@@ -370,7 +417,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 			f.Good = 0
 		}
 	}
-	o.cacheTagAnswer(key, confirmation{f.Digest, now, f.Good})
+	o.cacheTagAnswer(key, confirmation{digest: f.Digest, at: now, ttl: f.Good})
 	switch lag {
 	case lagUntilCopied:
 		o.startPendingMove(ctx, q, f.Digest)
@@ -378,6 +425,9 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 		o.storeLater(ctx, q)
 	case lagUntilPulled:
 		o.startCatchUp(ctx, pendingMove{key, f.Digest}, q.Name)
+		if o.u.MinAge > 0 { // the wait ends only when the tag moves
+			o.startWaitFetch(ctx, waitFetch{pendingMove{key, f.Digest}, true}, q.Name, stored)
+		}
 	case lagNone:
 	}
 	return f, err
@@ -538,6 +588,10 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 // storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
 // that they need not be present and get no links.
 func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
+	if err := m.guardMinAge(ctx, &p); err != nil {
+		return err
+	}
+
 	p.Manifest.Optional = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional)
 	p.Manifest.Blobs = nil
 	store := func() error { return nil }
@@ -556,6 +610,8 @@ func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 	switch {
 	case errors.Is(err, errNewImageFails):
 		why = "the tag's new image cannot be downloaded from " + u.Host
+	case errors.Is(err, errUnrecorded):
+		why = "the mesh cannot record the tag's new image now"
 	case errors.Is(err, errMeshFails):
 		why = "this node is disconnected from the mesh"
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):

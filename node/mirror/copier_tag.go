@@ -237,6 +237,20 @@ func (t *tagCopy) tryCopyTag(ctx context.Context, tag string) (moved bool, err e
 		return false, err
 	}
 	to := root.Digest
+	answer := tagAnswer{tag: key, stored: from, atUpstream: to, isFirstRun: t.rule.isFirstRun}
+	var verdict ageVerdict
+	err = t.callMetadata(ctx, func() (err error) {
+		verdict, err = t.client.decideOnAge(ctx, answer)
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	if verdict.isWaiting {
+		t.client.cacheTagAnswer(key, newWaitingConfirmation(answer, verdict.served, resolvedAt, t.u.CheckAfter))
+		return false, t.copyWaitingTag(ctx, answer, root)
+	}
+
 	if !t.isPermanent { // the upstream may name a newer image by now than the pending move does
 		attempt := &pendingMove{key, to}
 		t.client.moves.attempts.Store(attempt, nil)
@@ -265,10 +279,43 @@ func (t *tagCopy) tryCopyTag(ctx context.Context, tag string) (moved bool, err e
 			return true, err
 		}
 	}
-	if !resolvedAt.IsZero() && t.client.cacheTagAnswer(key, confirmation{to, resolvedAt, t.u.CheckAfter}) != to {
+	if !resolvedAt.IsZero() && t.client.cacheTagAnswer(key, confirmation{digest: to, at: resolvedAt, ttl: t.u.CheckAfter}) != to {
 		return to != from, errOvertaken
 	}
 	return to != from, nil
+}
+
+// copyWaitingTag copies the images of a tag that waits for the minimum age, and leaves the tag as it is. It returns an error
+// for which IsWaiting holds, unless the image that the tag has in the mesh is incomplete.
+func (t *tagCopy) copyWaitingTag(ctx context.Context, answer tagAnswer, root oci.Descriptor) error {
+	if !t.rule.isRun { // the upstream has overtaken a pending move, and the next check of the tag fetches its images
+		return nil
+	}
+
+	copyImage := t.copyWithAttachments
+	if isAttachmentTag(answer.tag.name) { // it is named after its image, whose copy may be waiting for this one
+		copyImage = func(ctx context.Context, root oci.Descriptor) error {
+			_, err := t.copyAttachment(ctx, root)
+			return err
+		}
+	}
+
+	var oldErr error
+	if answer.stored != "" {
+		stored, _ := t.m.Catalog.ManifestHere(t.repo, answer.stored) // the copy reports a manifest that it cannot get
+		oldErr = copyImage(ctx, oci.Descriptor{Digest: answer.stored, Size: stored.Size})
+	}
+	err := copyImage(ctx, root)
+
+	switch {
+	case oldErr != nil && !oci.IsBlocked(oldErr) && !errors.Is(oldErr, errOtherPlatforms):
+		return oldErr
+	case errors.Is(err, errOtherPlatforms), oci.IsBlocked(err) && answer.stored == "":
+		return err
+	case err != nil && ctx.Err() == nil: // nobody gets the new image yet, so the sync is not behind
+		t.m.Log.Info("a waiting image could not be copied", "repository", t.repo, "tag", answer.tag.name, "error", err)
+	}
+	return newWaitingError(t.u)
 }
 
 // chooseRoot returns the image that a tag must name, which names from now. resolvedAt is when the upstream was asked.
@@ -280,6 +327,9 @@ func (c *tagCopier) chooseRoot(
 	if from == "" || !c.m.Immutable(tag.repo, tag.name) {
 		root, resolvedAt, err = c.resolveAtUpstream(ctx, tag.name)
 		c.client.trackBlock(ctx, c.repo, root.Digest, err)
+		if oci.IsManifestUnknown(err) {
+			c.client.dropSighting(ctx, tag)
+		}
 		if err != nil {
 			return root, resolvedAt, err
 		}

@@ -56,6 +56,9 @@
 //	release_graph.go      the manifests of a repository, and which blobs they require
 //	tag_move.go           a synced or pinned tag moves only when its new image is complete
 //	tag_cached.go         a cached tag moves once its new image has been pulled
+//	tag_waiting.go        a tag waits until its new image has the upstream's minimum age
+//	tag_waiting_images.go  its old image stays whole, and the new one is fetched
+//	tag_waiting_end.go    the end of the wait, admissions, and what the status shows
 //	tag_recalled.go       a tag that a recall returns to an earlier image
 //	tag_recheck.go        checks a tag at its upstream now, for a command that waits for it
 //	tag_attachment.go     signature tags that the mesh lacks while the upstream fails
@@ -69,8 +72,9 @@
 //	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
 //
-// Three parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
-// repository may use a blob, and internal/work has the caches and owns the goroutines.
+// Four parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
+// repository may use a blob, internal/waiting records what waits for a minimum age, and internal/work has the caches and
+// owns the goroutines.
 //
 // # Which node contacts an upstream
 //

@@ -23,6 +23,10 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 	if err != nil {
 		return nil, err
 	}
+	roles, err := m.findWaitRoles(ds)
+	if err != nil {
+		return nil, err
+	}
 	type uses struct{ isNamed, isOnline, hasLiveTag, hasDeletedTag bool }
 	found := make([]uses, len(ds))
 	err = m.Catalog.Homes(ds, func(i int, repo, tag string) metadata.Look {
@@ -44,12 +48,14 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 	isNeeded := m.findNeeded(ds)
 	for i, f := range found {
 		switch {
-		case isNeeded[ds[i]]: // an upstream may fail, or delete the image, at any time
+		case isNeeded[ds[i]], roles[i] == roleOld: // an upstream may fail, or delete the image, at any time
 			ranks[i] = mesh.RankIrreplaceable
 		case f.hasLiveTag:
 			ranks[i] = mesh.RankTagged
 		case f.hasDeletedTag || (f.isNamed && !f.isOnline):
 			ranks[i] = mesh.RankIrreplaceable
+		case roles[i] == roleNamed:
+			ranks[i] = mesh.RankTagged
 		default:
 			ranks[i] = mesh.RankUntagged
 		}

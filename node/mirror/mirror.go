@@ -27,6 +27,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/waiting"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
@@ -40,11 +41,14 @@ type Catalog interface {
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	Homes(ds []digest.Digest, see func(i int, repo, tag string) metadata.Look) error
+	HomesWithDigests(ds []digest.Digest, see func(i int, repo, reference string) metadata.Look) error
 	Repositories(ctx context.Context, p metadata.Page, sees func(repo string) bool) (metadata.List[string], error)
 	Images(ctx context.Context, sees func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
 	Sync(ctx context.Context) error
 	Cluster() metadata.Cluster
 	LogTime() time.Time
+	ReadClocks(ctx context.Context) (metadata.TimeRange, error)
+	CheckLevel(level uint32, feature string) error
 	InlineLimit() int
 	PutManifest(ctx context.Context, p metadata.Put) error
 	LinkBlob(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error
@@ -209,6 +213,9 @@ type Mirror struct {
 	privateRepos *markSet // repositories that only the upstream's account may read
 	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
 
+	waiting         *waiting.Store
+	confirmAttempts work.Cache[pendingMove, confirmAttempt] // see EndWaits
+
 	reportedPulls              work.Cache[pullMessage, struct{}] // pulls that the coordinator was told of recently
 	startedPulls               work.Cache[imagePull, struct{}]   // pulls that this node was told of as the coordinator
 	announcements              work.Tasks[imagePull]
@@ -267,6 +274,15 @@ const staleTimeout = 2 * time.Second
 
 // Manifest implements api.Mirror.
 func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
+	return m.resolveManifest(ctx, repo, ref, true)
+}
+
+// ManifestOfAge implements api.Mirror.
+func (m *Mirror) ManifestOfAge(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
+	return m.resolveManifest(ctx, repo, ref, false)
+}
+
+func (m *Mirror) resolveManifest(ctx context.Context, repo string, ref oci.Reference, isPull bool) (digest.Digest, string, error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil {
 		return "", "", err
@@ -274,7 +290,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	f := lookupResult{Digest: ref.Digest}
 	switch {
 	case ref.Tag != "":
-		f, err = m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.Tag})
+		f, err = m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.Tag, IsNoPull: !isPull})
 		f.Digest = m.chooseImage(reference{repo, ref.Tag}, f.Digest) // a cached answer may be older than a recall
 	case !u.IsOnline() || m.hasManifest(repo, ref.Digest): // the caller reads the manifest from the catalog
 		q := lookupRequest{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest}
@@ -313,7 +329,7 @@ type cachedTag struct {
 
 // isFresh reports whether last may be served without asking the coordinator again.
 func (m *Mirror) isFresh(tag reference, last cachedTag) bool {
-	if !time.Now().Before(last.expires) {
+	if !time.Now().Before(last.expires) || (last.IsWaiting && m.hasWaitEnded(tag)) {
 		return false
 	}
 	if last.Warning == "" || last.stored == "" {
@@ -334,10 +350,19 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		m.tagCache.Remove(key) // a client or a site list may have set the tag since
 	}
 	last, _ := m.tagCache.Get(key)
+	if q.IsNoPull && (last.IsUnset || (last.Warning != "" && last.Digest == m.findFirstPulled(key))) {
+		last = cachedTag{} // that answer is only for pulls
+	}
 	if m.isFresh(key, last) && m.canServeManifest(q.Repo, last.Digest) && !m.mayBeRecalled(u, q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
+	if err != nil && q.isPull() {
+		q.Have = m.findFirstPulled(key) // it serves as the copy until the tag is set
+	}
+	if !u.IsOnline() && q.Have != "" {
+		return lookupResult{Digest: q.Have}, nil
+	}
 	if !u.IsOnline() || (err == nil && (isListed || m.Immutable(q.Repo, q.Reference))) {
 		return lookupResult{Digest: stored.Digest}, err
 	}
@@ -361,6 +386,9 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	}
 	if err != nil {
 		return lookupResult{Digest: f.Digest}, err // a digest shows that the upstream has the tag
+	}
+	if f.IsUnset && !q.isPull() {
+		return lookupResult{}, newWaitingError(u)
 	}
 	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
 		return f, nil // the request's own header may have caused the warning; see scopedKey
@@ -497,6 +525,10 @@ func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	roles, err := m.findWaitRoles(ds)
+	if err != nil {
+		return nil, nil, err
+	}
 	only = make([]bool, len(ds))
 	again = make([]bool, len(ds))
 	err = m.Catalog.Homes(ds, func(i int, repo, _ string) metadata.Look {
@@ -505,7 +537,7 @@ func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 		if !only[i] {
 			return metadata.Enough
 		}
-		again[i] = again[i] || (u.IsOnline() && u.Allows(u.RemoteName(repo)))
+		again[i] = again[i] || (roles[i] != roleOld && u.IsOnline() && u.Allows(u.RemoteName(repo)))
 		return metadata.Elsewhere
 	})
 	return only, again, err

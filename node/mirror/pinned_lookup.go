@@ -122,6 +122,8 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 		err = oci.ErrDenied.Because("%s", SummarizeError(err))
 	case err == nil && f.Warning != "":
 		err = oci.ErrUnavailable.Because("%s does not answer now", u.Host)
+	case err == nil && f.IsUnset:
+		err = newWaitingError(u)
 	}
 	return f, err
 }

@@ -330,6 +330,8 @@ func (r *syncCopier) copyAndCountTag(ctx context.Context, c *repoCopier, tag str
 		c.blockedMu.Lock()
 		c.blocked = append(c.blocked, tag)
 		c.blockedMu.Unlock()
+	case IsWaiting(err):
+		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Waiting++ })
 	case errors.Is(err, errOtherPlatforms):
 		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.OtherPlatforms++ })
 	case err != nil:

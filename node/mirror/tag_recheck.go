@@ -16,7 +16,7 @@ func (m *Mirror) RecheckTag(ctx context.Context, repo, tag string) (digest.Diges
 	key := reference{repo, tag}
 	m.tagCache.Remove(key)
 
-	result, err := m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: tag, IsRecheck: true})
+	result, err := m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: tag, IsRecheck: true, IsNoPull: true})
 	if err != nil {
 		return "", "", err
 	}

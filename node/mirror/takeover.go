@@ -56,6 +56,11 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 		if err != nil {
 			return err
 		}
+		if !isForced {
+			if err := m.checkNoTagWaits(u); err != nil {
+				return err
+			}
+		}
 		if err := m.syncs.FinishMigration(p, u, running, isForced); err != nil {
 			return err
 		}

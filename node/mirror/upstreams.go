@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/waiting"
 )
 
 type upstreamConfig = upstreams.Upstream
@@ -25,7 +26,9 @@ func (m *Mirror) openSettings() {
 		IsOpenIn:          m.IsOpenIn,
 		IsFromCentre:      func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
 		SiteList:          m.SiteList,
+		CheckLevel:        m.Catalog.CheckLevel,
 	})
+	m.waiting = waiting.NewStore(m.settings, m.Catalog.ReadClocks)
 	m.syncs = syncs.NewStore(m.settings, m.upstreams, m.RunSync, m.Log)
 }
 
@@ -132,9 +135,14 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 	if err != nil {
 		return nil, err
 	}
+	waitingTags, err := m.ListWaiting()
+	if err != nil {
+		return nil, err
+	}
 	statuses := m.collectStatuses(ctx, set.All())
 	for i := range statuses {
 		s := &statuses[i]
+		s.Waiting = waitingTags[s.Host]
 		u := set.ByFolder(upstreams.FolderOf(s.Host))
 		s.Adopting, s.NeedsLogin = u.IsAdopting(), m.upstreams.Health(u).NeedsLogin
 		if known, ok := errors.AsType[*oci.Error](m.upstreams.CheckSecrets(u)); ok {
@@ -151,7 +159,7 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 func (m *Mirror) Registries() ([]admin.Registry, error) { return m.upstreams.Registries() }
 
 // Warnings returns a line for each upstream that needs the operator's attention.
-func (m *Mirror) Warnings() []string { return m.upstreams.Warnings() }
+func (m *Mirror) Warnings() []string { return append(m.upstreams.Warnings(), m.waitingWarnings()...) }
 
 // UpstreamHealth is what the settings alone show about an upstream.
 type UpstreamHealth = upstreams.Health

@@ -24,6 +24,7 @@ func describeUpstreamSection(check func(admin.Upstream) error) sectionSchema {
 		"upstreams.cacheCopies": {Text: "Number of nodes that cache each layer, from 1 to 3."},
 		"upstreams.allow":       {Text: "Patterns of the repositories to mirror, without the host. The default is all."},
 		"upstreams.deny":        {Text: "Patterns of repositories that are not mirrored."},
+		"upstreams.minAge":      {Text: "How long the mesh must have known an image before a tag gets it, such as 3d."},
 		"upstreams.checkAfter":  {Text: "How long a resolved tag is cached. The default is 1m."},
 		"upstreams.zones":       {Text: "Zones whose nodes may contact the registry. The default is all."},
 		"upstreams.offline":     {Text: "Never contact the registry, and let clients push to its repositories."},

@@ -566,7 +566,7 @@ bare=yes
 cat >"$work/sections.yaml" <<'END'
 nodes: 1
 accounts: [{name: alice, passwordFrom: {name: people, key: alice}}]
-upstreams: [{host: upstream.test, url: "https://127.0.0.1:1", credentialsFrom: hub, checkAfter: 5m, offline: true}]
+upstreams: [{host: upstream.test, url: "https://127.0.0.1:1", credentialsFrom: hub, minAge: 3d, checkAfter: 5m, offline: true}]
 syncs: [{repo: upstream.test/base, tags: ["3.*"], every: 6h}]
 pins: [{zone: default, repo: "team/*", tag: "v2.*"}]
 sitePins: [{site: "shop-*", labels: [ring=1], repo: "team/**", tag: stable, newest: 2, together: true}]

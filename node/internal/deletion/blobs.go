@@ -12,9 +12,9 @@ import (
 const maxImagesPerBlob = 100
 
 // needsCachedLayers reports whether the reason extends to layers that are only cached. An immutable tag keeps a name, and a
-// sync links the platforms that it selects.
+// sync links the platforms that it selects. The mirror itself ranks the images of waiting tags.
 func (f Finding) needsCachedLayers() bool {
-	return f.Reason != Tagged && f.Reason != Immutable && f.Reason != Synced
+	return f.Reason != Tagged && f.Reason != Immutable && f.Reason != Synced && f.Reason != Waiting
 }
 
 // FindNeededBlobs reports for each cached blob whether it is part of an image whose layers have a reason to stay.

@@ -156,12 +156,19 @@ func (k *Keeper) FindTagReason(tag string, c Criteria) Finding {
 		return Finding{Reason: reason}
 	}
 	pinned := k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag) })
-	return cmp.Or(pinned, k.findRunning(tag), k.findEarlierVersion(tag))
+	return cmp.Or(pinned, k.findRunning(tag), k.findWaiting(tag), k.findEarlierVersion(tag))
 }
 
 func (k *Keeper) findRunning(reference string) Finding {
 	if k.protection.IsRunning != nil && k.protection.IsRunning(k.repo, reference) {
 		return Finding{Reason: Running, Detail: "by a cluster"}
+	}
+	return Finding{}
+}
+
+func (k *Keeper) findWaiting(reference string) Finding {
+	if k.protection.IsWaiting != nil && k.protection.IsWaiting(k.repo, reference) {
+		return Finding{Reason: Waiting}
 	}
 	return Finding{}
 }
@@ -178,7 +185,7 @@ func (k *Keeper) findPin(c Criteria, selects func(repositoryPin) bool) Finding {
 // holdsDigest reports whether a pin or a machine names the manifest d by its digest.
 func (k *Keeper) holdsDigest(d digest.Digest) bool {
 	isPinned := slices.ContainsFunc(k.pins, func(pin repositoryPin) bool { return pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d) })
-	return isPinned || k.findRunning(d.String()).Reason != "" || k.findEarlierVersion(d.String()).Reason != ""
+	return isPinned || cmp.Or(k.findRunning(d.String()), k.findWaiting(d.String()), k.findEarlierVersion(d.String())).Reason != ""
 }
 
 // FindReasons returns why the manifest d must stay: its own reasons, and then those of the images of which it is
@@ -263,6 +270,7 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Holders, ownTags []m
 	for _, tag := range ownTags {
 		add(k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag.Name) }))
 		add(k.findRunning(tag.Name))
+		add(k.findWaiting(tag.Name))
 		add(k.findEarlierVersion(tag.Name))
 		names = append(names, tag.Name)
 		if tag.Set.After(since) {
@@ -273,6 +281,7 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Holders, ownTags []m
 		return pin.HoldsUntagged || (pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d))
 	}))
 	add(k.findRunning(d.String()))
+	add(k.findWaiting(d.String()))
 	if k.protection.IsAtSite != nil && k.protection.IsAtSite(k.repo, d, m.UntaggedSince) {
 		add(Finding{Reason: AtSite})
 	}

@@ -26,6 +26,7 @@ const (
 	Synced         Reason = "copied from its upstream by a sync"
 	Pinned         Reason = "pinned"
 	Running        Reason = "in use"
+	Waiting        Reason = "needed by a tag that waits for its minimum age"
 	AtSite         Reason = "served at a site"
 	Previous       Reason = "previous image of the pinned tag"
 	EarlierVersion Reason = "earlier version for a rollback at"
@@ -58,7 +59,7 @@ type Protection struct {
 	// ListedAdvice tells a refused client how to get rid of a listed image.
 	ListedAdvice string
 
-	// Pins, IsRunning and IsAtSite count only for a Keeper: they stop housekeeping, and no deletion by name.
+	// Pins, IsRunning, IsWaiting and IsAtSite count only for a Keeper: they stop housekeeping, and no deletion by name.
 	Pins []Pin
 	// SitePins tell which tags a recall returns together, and so which earlier images it needs.
 	SitePins           []recall.SitePin
@@ -67,6 +68,8 @@ type Protection struct {
 	ignoresEarlierTags bool // the reason EarlierVersion counts only for digests
 	// IsRunning reports whether a machine has lately run the image with this tag or digest.
 	IsRunning func(repo, reference string) bool
+	// IsWaiting reports whether a mirrored tag waits for its minimum age, or such a tag needs the image with this digest.
+	IsWaiting func(repo, reference string) bool
 	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.
 	IsAtSite func(repo string, d digest.Digest, untaggedSince time.Time) bool
 

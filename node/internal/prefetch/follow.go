@@ -130,7 +130,8 @@ func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error
 	}
 	schedule.fingerprint = stored.fingerprint()
 	// Without any tag, the pin was probably added just before its image is pushed.
-	isSettled := errors.Is(checkErr, errTooManyTags) || (outcome.Failure == "" && outcome.Fingerprint == schedule.fingerprint && len(stored) > 0)
+	hasTag := len(stored) > 0 || check.waitingTag != ""
+	isSettled := errors.Is(checkErr, errTooManyTags) || (outcome.Failure == "" && outcome.Fingerprint == schedule.fingerprint && hasTag)
 	f.reschedule(rule, schedule, &check, stored, isSettled)
 	return nil
 }

@@ -47,6 +47,7 @@ type upstreamCheck struct {
 	matches     int                    // result: tags with an image for the pin's platforms
 	repos       mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
 	blockedTag  string                 // result: the first tag whose image at the upstream is blocked
+	waitingTag  string                 // result: the first new tag that waits for the minimum age
 	strayCaveat string                 // result: why fetchStrayTags has left tags out
 }
 
@@ -186,6 +187,9 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 		switch resolved, err := f.resolveAndStore(ctx, tag.reference()); {
 		case err == nil:
 			d = resolved
+		case mirror.IsWaiting(err):
+			name := tag.repo + ":" + tag.name
+			c.waitingTag = min(cmp.Or(c.waitingTag, name), name)
 		case oci.IsManifestUnknown(err):
 		case oci.IsBlocked(err):
 			c.noteBlocked(tag)

@@ -65,6 +65,9 @@ func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOu
 	if check.blockedTag != "" {
 		next.Caveat = cmp.Or(next.Caveat, "the upstream's image of "+check.blockedTag+" is blocked")
 	}
+	if check.waitingTag != "" {
+		next.Caveat = cmp.Or(next.Caveat, check.waitingTag+" waits for the minimum age of its upstream")
+	}
 	if check.repos.IsPartial {
 		next.Failure = check.repos.Caveat
 		next.IsIncomplete = true

@@ -11,6 +11,7 @@
 //	takeover.go  taking a registry over, its old names, and setting it offline
 //	password.go  passwords, which are stored encrypted with the mesh's secret
 //	prefix.go    the path below which a registry has the repositories
+//	min_age.go   when a minimum age may be set
 //	health.go    what the settings alone show to be wrong, for the status and the metrics
 //
 //	certificate.go  client certificates, whose keys are stored like passwords

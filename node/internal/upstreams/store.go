@@ -46,7 +46,9 @@ type Config struct {
 	// Advise adds warnings to a plan that adds or changes an upstream, whose repositories are in folder.
 	// It runs after all changes are staged, so it sees the accounts and the access policy of the same document.
 	Advise func(p *settings.Plan, u admin.Upstream, folder string) error
-	Log    *slog.Logger
+	// CheckLevel is optional; see metadata.Catalog.CheckLevel.
+	CheckLevel func(level uint32, feature string) error
+	Log        *slog.Logger
 }
 
 // Store reads and changes the upstreams. It implements settings.Kind.
@@ -180,6 +182,9 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 	}
 	if old != nil {
 		warnOfWiderAccess(p, old, spec)
+	}
+	if err := s.checkMinAge(p, old, spec); err != nil {
+		return err
 	}
 	next := record{Upstream: spec}
 	next.Password = ""

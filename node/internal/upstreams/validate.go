@@ -82,6 +82,8 @@ func validate(u admin.Upstream) error {
 		return invalid("cacheCopies is %d, but must be between 1 and %d", u.CacheCopies, maxCacheCopies)
 	case u.CheckAfter < 0:
 		return invalid("checkAfter is %s, but must not be negative", u.CheckAfter)
+	case u.MinAge < 0:
+		return invalid("minAge is %s, but must not be negative", u.MinAge)
 	case len(u.Zones) > maxListLength:
 		return invalid("more than %d zones", maxListLength)
 	}

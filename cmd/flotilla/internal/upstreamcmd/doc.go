@@ -3,5 +3,6 @@
 //	machines.go            machines
 //	upstreams.go           upstream
 //	upstreams_takeover.go  upstream take-over, offline and online
+//	upstreams_waiting.go   upstream admit, and the tags that wait
 //	syncs.go               sync
 package upstreamcmd

@@ -277,6 +277,9 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 	if s.Partial > 0 {
 		fmt.Fprintf(out, "%s: %s copied without some platforms, which the upstream lacks too; see the log of %s\n", s.Repo, cli.Pluralize(s.Partial, "tag"), cmp.Or(s.Node, "the nodes"))
 	}
+	if s.Waiting > 0 {
+		fmt.Fprintf(out, "%s: %s waited for the minimum age in the last run; see flotilla upstream list\n", s.Repo, cli.Pluralize(s.Waiting, "tag"))
+	}
 	if s.Shadowed > 0 {
 		fmt.Fprintf(out, "%s: left out %d of the upstream's repositories, because the mesh or another upstream has the same name\n", s.Repo, s.Shadowed)
 	}

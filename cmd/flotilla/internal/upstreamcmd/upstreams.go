@@ -33,7 +33,7 @@ connect to them.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(upstreamAddCommand(), upstreamSetCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand())
+	c.AddCommand(upstreamAddCommand(), upstreamSetCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand(), upstreamAdmitCommand())
 	return c
 }
 
@@ -61,6 +61,7 @@ func (u *upstreamFlags) add(c *cobra.Command) {
 	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
 	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
 	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
+	cli.AddDurationFlag(f, &u.MinAge, "min-age", 0, "how long the mesh must have known an image before a tag gets it, such as 3d; pulls by digest and first pulls do not wait")
 	cli.AddDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
 	f.StringVar(&u.caFile, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
 	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
@@ -96,6 +97,7 @@ func (u *upstreamFlags) toEdit(c *cobra.Command) (edit admin.UpstreamEdit, err e
 		Allow: frame.ListIfGiven(c, "allow", u.Allow), Deny: frame.ListIfGiven(c, "deny", u.Deny), Zones: frame.ListIfGiven(c, "zone", u.Zones),
 		ExpectLogin: frame.IfGiven(c, "expect-login", u.ExpectLogin), Offline: frame.IfGiven(c, "offline", u.Offline),
 		CacheCopies: frame.IfGiven(c, "cache-copies", u.CacheCopies), CheckAfter: frame.IfGiven(c, "check-after", u.CheckAfter),
+		MinAge: frame.IfGiven(c, "min-age", u.MinAge),
 	}
 	if u.ClientKey != "" {
 		edit.ClientKey = &u.ClientKey
@@ -226,7 +228,8 @@ func upstreamListCommand() *cobra.Command {
 response, the pulls that remain in the rate limit, and the bytes downloaded today (UTC).
 The command fails (exit code 1) if an upstream that is not offline is unreachable,
 refuses the credentials, or has a stored password that cannot be read. The command does not
-contact the upstreams: their state is that of the last pull or sync.`,
+contact the upstreams: their state is that of the last pull or sync. A second table
+shows the tags that wait for a minimum age.`,
 	}
 	return frame.ReportCommand(c, (*client.Client).Upstreams, printUpstreams, func(list admin.UpstreamList) error {
 		cli.PrintWarnings(c, append(cli.DescribeUnreadablePasswords(list), cli.DescribeUnexpectedLogins(list)...))
@@ -286,5 +289,5 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", u.Host, cmp.Or(u.Username, u.Helper, "-"), cmp.Or(u.Coordinator, "-"), reachable, answer, left, cli.FormatSize(u.BytesToday))
 	}
-	return w.Flush()
+	return cmp.Or(w.Flush(), printWaitingTags(out, list))
 }
