@@ -77,7 +77,7 @@ type Mirror interface {
 	// Manifest resolves ref in a mirrored repository, and makes sure that the metadata has the
 	// manifest. If the upstream could not confirm a cached result, warning gives its age.
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
-	// ManifestOfAge is Manifest for a command. It returns ErrManifestUnknown for a new tag that waits for its
+	// ManifestOfAge is Manifest for a command. It returns ErrConflict for a new tag that waits for its
 	// upstream's minimum age, which only a pull may get.
 	ManifestOfAge(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
 	// RecheckTag is ManifestOfAge for a tag, but ignores the cached result of the last check, and is no pull.

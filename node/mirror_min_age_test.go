@@ -227,6 +227,11 @@ func TestClockThatJumpsEndsNoWait(t *testing.T) {
 				jumps[l.cfgs[l.leader(l.others()...)].Name].Store(int64(row.jump))
 				l.awaitWritable(l.others()...)
 				l.awaitUp()
+				for i := 0; i < row.nodes && row.nodes > 1; i++ {
+					if now, err := l.nodes[i].catalog.ReadClocks(l.t.Context()); err != nil || time.Until(now.Earliest) > time.Second {
+						l.t.Errorf("at %v, node %d reads the clocks as %+v, %v", time.Now(), i, now, err)
+					}
+				}
 
 				l.expectServedUntil(almostOver, "v", l.old)
 				l.awaitTag("v", next)
@@ -304,7 +309,7 @@ func TestCommandsMakeNoFirstPull(t *testing.T) {
 	runAgeLab(t, 1, func(l *ageLab) {
 		expectRefusals := func() {
 			for path, request := range map[string]string{
-				"bundles/export": `{"list":"pods","names":"%s:new"}`,
+				"bundles/export": `{"list":"pods","names":"%[1]s:v\n%[1]s:new"}`,
 				"tags/promote":   `{"from":"%s","image":"new","repository":"own/app","tag":"new"}`,
 			} {
 				a, err := l.try(0, http.MethodPost, "/flotilla/v1/"+path, fmt.Appendf(nil, request, l.repo), "Authorization", "Bearer "+l.token(time.Now()))

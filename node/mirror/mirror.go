@@ -388,7 +388,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		return lookupResult{Digest: f.Digest}, err // a digest shows that the upstream has the tag
 	}
 	if f.IsUnset && !q.isPull() {
-		return lookupResult{}, newWaitingError(u)
+		return lookupResult{}, newWaitingRefusal(u, key)
 	}
 	if f.Warning != "" && len(oci.Passed(ctx)) > 0 {
 		return f, nil // the request's own header may have caused the warning; see scopedKey

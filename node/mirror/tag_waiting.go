@@ -238,3 +238,12 @@ func (o *upstreamClient) holdBackYoungTags(ctx context.Context, q lookupRequest,
 func newWaitingError(u *upstreamConfig) error {
 	return oci.ErrManifestUnknown.Because("the image waits for the minimum age of %s", settings.FormatDuration(u.MinAge)).Wrap(errWaiting)
 }
+
+// newWaitingRefusal returns the error for a command that names a new tag. Commands only probe attachment tags.
+func newWaitingRefusal(u *upstreamConfig, tag reference) error {
+	if isAttachmentTag(tag.name) {
+		return newWaitingError(u)
+	}
+	return oci.ErrConflict.Because("%s:%s waits for the minimum age of %s: see flotilla upstream list, or name the image by its digest",
+		tag.repo, tag.name, settings.FormatDuration(u.MinAge))
+}
