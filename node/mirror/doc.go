@@ -9,6 +9,7 @@
 //	mirror.go             Config, Mirror, and lookups of manifests and blobs
 //	open.go               the read of a blob: fetch, open, authorize, record
 //	coordinator.go        tag and manifest lookups at the upstream, with cached results and 404s
+//	coordinator_messages.go  the requests to a coordinator, and its results
 //	coordinator_backoff.go  pausing requests after the upstream has failed
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
