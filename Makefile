@@ -225,6 +225,7 @@ signatures: ## set tags that need a signature and a scan, with cosign in both of
 mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
 	@deploy/test/clients/mirror.sh
 	@deploy/test/clients/mirror-blocks.sh
+	@deploy/test/clients/mirror-min-age.sh
 
 migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under the old names (as root on Debian)
 	@deploy/test/clients/migration.sh

@@ -211,6 +211,8 @@ type UpstreamSwitch interface {
 	// TakeOver makes the repositories of an upstream the mesh's own, and removes its syncs. Unless
 	// isForced is set, it returns ErrConflict if these have not copied everything.
 	TakeOver(ctx context.Context, actor, host string, isForced bool) (admin.UpstreamChange, error)
+	// AdmitImage ends the wait of a mirrored image for its minimum age. It returns ErrNotFound unless a tag waits for it.
+	AdmitImage(ctx context.Context, actor, repo string, d digest.Digest) (admin.ImageAdmission, error)
 	// UndoTakeOver makes a registry that was taken over an offline upstream again.
 	UndoTakeOver(ctx context.Context, actor, host string) (admin.UpstreamChange, error)
 }

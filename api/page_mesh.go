@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -85,6 +86,7 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 			row.PullsLeft = strconv.FormatInt(*u.PullsLeft, 10)
 		}
 		view.Upstreams = append(view.Upstreams, row)
+		view.AddWaiting(u.Waiting, time.Now())
 	}
 	status, err := s.Admin.SyncStatus(r.Context())
 	if err != nil {

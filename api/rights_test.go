@@ -211,7 +211,7 @@ func listManagementAccess() []accessRows {
 			"POST /pins", "DELETE /pins", "POST /pins/check",
 			"POST /sites", "PATCH /sites", "DELETE /sites/{site}", "POST /site-losses", "POST /site-inventory", "POST /site-pause", "POST /site-resume",
 			"PATCH /site-trust", "POST /site-tokens", "DELETE /site-tokens/{token}", "POST /site-pins", "DELETE /site-pins",
-			"POST /upstreams", "PATCH /upstreams", "DELETE /upstreams", "PUT /upstreams/offline", "DELETE /upstreams/offline",
+			"POST /upstreams", "PATCH /upstreams", "DELETE /upstreams", "PUT /upstreams/offline", "DELETE /upstreams/offline", "POST /upstreams/admit",
 			"PUT /upstreams/takeover", "DELETE /upstreams/takeover", "POST /syncs", "PATCH /syncs", "DELETE /syncs", "POST /syncs/run",
 			"POST /webhooks", "PATCH /webhooks", "DELETE /webhooks", "POST /webhooks/replay", "POST /webhooks/test",
 		)},

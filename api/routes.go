@@ -234,6 +234,7 @@ func (s *server) listAdminRoutes() []routeRow {
 			"PATCH": s.requireAdmin(s.editUpstream), "DELETE": s.requireAdmin(s.removeUpstream),
 		}},
 		{"admin", "/flotilla/v1/upstreams/offline", methodHandlers{"PUT": s.requireAdmin(s.setUpstreamOffline), "DELETE": s.requireAdmin(s.setUpstreamOffline)}},
+		{"admin", "/flotilla/v1/upstreams/admit", methodHandlers{"POST": s.requireAdmin(s.admitImage)}},
 		{"admin", "/flotilla/v1/upstreams/takeover", methodHandlers{"PUT": s.requireAdmin(s.takeOverUpstream), "DELETE": s.requireAdmin(s.undoTakeOver)}},
 		{"admin", "/flotilla/v1/syncs", methodHandlers{
 			"GET": s.requireAdminUnlessOpen(s.listSyncs), "POST": s.requireAdmin(s.addSync),

@@ -47,6 +47,7 @@
 //	expire_untagged.go     the retention of each repository, and the tags that go with an image
 //	expire_backfill.go     adds the references that levels below 5 omitted, before expiry
 //	clocks.go              log time, and checks of the leader's clock
+//	clocks_range.go        the present time according to most members
 //	compare.go             compares the members' states, with internal/compare
 //	backup.go              backup and restore
 //	bucket.go              the marks of blobs that are saved in the bucket

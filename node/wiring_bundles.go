@@ -25,7 +25,7 @@ func (n *Node) openBundles() *bundle.Service {
 		Blobs:        n.blobs,
 		Deltas:       n.blobs,
 		Disk:         n.disk,
-		Mirror:       n.mirror,
+		Mirror:       bundleMirror{n.mirror},
 		Lists:        n.fleet,
 		Applier:      n.siteLists,
 		Sealer:       n.sealer,

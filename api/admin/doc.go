@@ -51,6 +51,7 @@
 //	site_runs.go  whether sites run an image, and which run a blocked one
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
+//	upstreams_waiting.go  tags that wait for a minimum age
 //	syncs.go      scheduled copies from upstreams
 //	webhooks.go   webhooks and their progress
 //	edits.go      changes of single fields of upstreams, syncs, webhooks, pins and teams

@@ -244,6 +244,8 @@ func listMirrorOperations() []operation {
 		{"DELETE /upstreams", "removeUpstream", forAdmins, "Remove an upstream", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"PUT /upstreams/offline", "setUpstreamOffline", forAdmins, "Set an upstream offline", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"DELETE /upstreams/offline", "setUpstreamOnline", forAdmins, "Set an upstream online", params{host}, nil, 200, admin.UpstreamChange{}},
+		{"POST /upstreams/admit", "admitImage", forAdmins, "End the wait of an image for its minimum age",
+			params{repoParam(), textParam("digest", "The digest of the waiting image.").asRequired()}, nil, 200, admin.ImageAdmission{}},
 		{"PUT /upstreams/takeover", "takeOverUpstream", forAdmins, "Take a registry over",
 			params{host, switchParam("force", "Do not check that its syncs have copied everything.")}, nil, 200, admin.UpstreamChange{}},
 		{"DELETE /upstreams/takeover", "undoTakeOver", forAdmins, "Undo a take-over", params{host}, nil, 200, admin.UpstreamChange{}},

@@ -10,6 +10,7 @@
 //	view_preview.go  the data of the page that asks before a change
 //	view_space.go  the data of the pages about space and quotas
 //	view_retention.go  the data of the page about retention
+//	view_waiting.go  the waiting tags on the page of upstreams
 //	view_hooks.go  the data of the page of webhooks
 //	view_releases.go  the data of the page of releases
 //	view_blocks.go the data of the page of blocks

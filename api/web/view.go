@@ -444,6 +444,7 @@ type Pin struct {
 type Upstreams struct {
 	Frame
 	Upstreams []Upstream
+	Waiting   []WaitingTag
 	Syncs     []Sync
 }
 

@@ -107,6 +107,9 @@ var actions = map[string]action{
 	"withdraw":        {(*world).withdrawCredentials, drawVariant(withdrawals...), rollouts, 1, "restart backup check-withdrawn"},
 	"check-withdrawn": {(*world).checkWithdrawn, drawer.drawNode, rollouts, 1, ""},
 
+	"min-age":           {run: (*world).setMinAge},
+	"check-waits":       {run: (*world).checkWaits},
+	"admit":             {run: (*world).admitImage},
 	"hold":              {run: (*world).holdTransfers},
 	"await-held":        {run: (*world).awaitHeldTransfer},
 	"silence":           {run: (*world).silenceLink},

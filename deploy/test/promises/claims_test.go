@@ -75,6 +75,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
 	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
 	claimRunning, claimNoBlockedRuns, claimRange, claimFailover, claimReturned,
+	claimWaits,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
@@ -84,7 +85,7 @@ var statements = []claim{
 	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor, claimExitCode,
 	claimKeptRelease, claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
-	claimSaved, claimEvicted,
+	claimSaved, claimEvicted, claimWaits,
 	claimRunning, claimNoBlockedRuns,
 	claimFailover, claimReturned,
 }

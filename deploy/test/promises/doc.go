@@ -170,6 +170,7 @@
 //	steps_explanations_test.go kept releases, and the warning of a shop without its image
 //	steps_scan_test.go        scans, and the search for a vulnerability
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
+//	steps_min_age_test.go     tags that wait for a minimum age
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
 //	steps_backup_stored_test.go a backup counts once it is stored
 //	steps_commands_test.go    exit codes of the real command

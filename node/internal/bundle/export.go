@@ -123,7 +123,7 @@ func (s *Service) listImagesInScope(ctx context.Context, scope admin.BundleReque
 	case scope.Site != "":
 		return list, oci.ErrNotFound.Because("no tag is pinned for the site %s, so its bundle would be empty; see flotilla pin add --site", scope.Site)
 	case len(scope.Repos) == 0:
-		return list, oci.ErrNotFound.Because("neither the mesh nor its upstreams have any of the named images, so the bundle would be empty")
+		return list, oci.ErrNotFound.Because("neither the mesh nor its upstreams have any of the named images, or these wait for a minimum age, so the bundle would be empty")
 	default:
 		return list, oci.ErrNotFound.Because("no tag matches the patterns, so the bundle would be empty; flotilla images lists the repositories")
 	}

@@ -256,6 +256,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"upstream add a.example --offline --dry-run", 0, "would be saved", `"preview"`},
 		{"upstream list", 0, "ann", `"checkAfterSeconds":86400`},
 		{"upstream offline a.example", 0, "is offline", `"everywhere":true`},
+		{"upstream admit a.example/app@sha256:0123456789ab", commands.ExitFailed, "no tag waits", ""},
+		{"upstream admit a.example/app:v1", commands.ExitUsage, "NAME@DIGEST", ""},
 		{"upstream online b.example", commands.ExitFailed, "b.example", ""},
 		{"upstream take-over b.example", commands.ExitFailed, "b.example", ""},
 		{"inspect a.example/app:v1", commands.ExitFailed, "pull a mirrored image first", ""},
