@@ -2,9 +2,7 @@ package mirror
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
@@ -12,146 +10,12 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
-
-// lookupRequest is a request to an upstream's coordinator. Its fields select a lookupKind; see kind.
-type lookupRequest struct {
-	Repo      string `json:"repo"`      // repository name in this mesh
-	Name      string `json:"name"`      // repository name at the upstream
-	Reference string `json:"reference"` // a tag or a digest
-	Blob      bool   `json:"blob,omitempty"`
-
-	// Have is the digest that the tag has in the mesh, if any. Confirmed is when the sender last
-	// learned that the upstream agreed with it. If Reference is a digest and Have is set, the
-	// request is an access check.
-	Have      digest.Digest `json:"have,omitempty"`
-	Confirmed time.Time     `json:"confirmed,omitzero"`
-	Denied    time.Time     `json:"denied,omitzero"` // now, less the time for which the upstream has refused the account
-
-	// ChecksBlock turns an access check into the question whether an upstream mesh has blocked the manifest.
-	ChecksBlock bool `json:"checksBlock,omitempty"`
-	// IsRecheck makes the coordinator ask the upstream for a tag although its last answer has not expired.
-	IsRecheck bool `json:"recheck,omitempty"`
-
-	List string `json:"list,omitempty"` // listTags, or listReferrers for the referrers of Reference
-	// Listed is set if the mesh has its own list to fall back on, so that the coordinator need not
-	// wait long.
-	Listed bool `json:"listed,omitempty"`
-
-	// Token requests a token for the repository. Refused is the token that the upstream last
-	// rejected, if any.
-	Token   bool   `json:"token,omitempty"`
-	Refused string `json:"refused,omitempty"`
-
-	// Moves requests the images that the coordinator is copying for lagging tags of the repository.
-	Moves bool `json:"moves,omitempty"`
-
-	// Pulled reports what a client has done with the image Reference; see completion.go.
-	Pulled pullEvent `json:"pulled,omitempty"`
-	// Started announces what a client has begun to do with the image Reference; see completion_start.go.
-	Started pullEvent `json:"started,omitempty"`
-
-	// AcceptsManifest is set if the sender can serve lookupResult.Manifest. IsCutOff asks for it even if
-	// it is stored, because the sender's replica cannot catch up.
-	AcceptsManifest bool `json:"acceptsManifest,omitempty"`
-	IsCutOff        bool `json:"cutOff,omitempty"`
-
-	// IsAttachment is set if the sender presumes the tag absent when the upstream fails, so that the
-	// coordinator need not wait long; see tag_attachment.go.
-	IsAttachment bool `json:"attachment,omitempty"`
-
-	Cause  string   `json:"cause,omitempty"`  // CauseKeep or CauseSync; empty if a client is waiting
-	Passed []string `json:"passed,omitempty"` // the meshes that the request has passed; see oci.PassedHeader
-}
-
-func (q lookupRequest) cause() string { return cmp.Or(q.Cause, CausePull) }
-
-// lookupKind is what a lookupRequest asks for.
-type lookupKind int
-
-const (
-	kindTag          lookupKind = iota // resolves a tag
-	kindManifest                       // fetches a manifest by digest
-	kindBlob                           // the size of a blob
-	kindAccessCheck                    // whether the upstream still grants access to what the mesh has
-	kindBlockCheck                     // whether an upstream mesh has blocked a manifest that this mesh has
-	kindPullStart                      // a client has requested a part of an image
-	kindPullReport                     // a client has pulled a part of an image
-	kindList                           // the tags of a repository, or the referrers of a manifest
-	kindRepositories                   // the repositories that match a pattern
-	kindMoves                          // the images that are being copied for lagging tags
-	kindToken                          // a token for a repository
-)
-
-// kind derives the lookupKind from the fields, because a request carries no kind.
-func (q lookupRequest) kind() lookupKind {
-	switch {
-	case q.List == listRepositories:
-		return kindRepositories
-	case q.Token:
-		return kindToken
-	case q.Moves:
-		return kindMoves
-	case q.List != "":
-		return kindList
-	}
-	ref, _ := oci.ParseReference(q.Reference) // dispatchLookup refuses an invalid one
-	switch {
-	case ref.Digest != "" && q.Started != "":
-		return kindPullStart
-	case ref.Digest != "" && q.Pulled != "":
-		return kindPullReport
-	case ref.Digest != "" && q.ChecksBlock:
-		return kindBlockCheck
-	case ref.Digest != "" && q.Have != "":
-		return kindAccessCheck
-	case q.Blob:
-		return kindBlob
-	case ref.Digest != "":
-		return kindManifest
-	}
-	return kindTag
-}
-
-// lookupResult is the coordinator's response to a lookupRequest.
-type lookupResult struct {
-	Digest    digest.Digest `json:"digest"`
-	Size      int64         `json:"size,omitempty"`    // size of a blob, in bytes
-	Fetched   bool          `json:"fetched,omitempty"` // the manifest was downloaded for this lookup, or for one that it joined
-	Warning   string        `json:"warning,omitempty"`
-	Confirmed time.Time     `json:"confirmed,omitzero"`
-	Good      time.Duration `json:"good,omitempty"` // how long the sender may cache the result
-
-	// RefusedFor is how long the upstream has refused the account. Denied is now less that time.
-	RefusedFor time.Duration `json:"refusedFor,omitempty"`
-	Denied     time.Time     `json:"denied,omitzero"`
-
-	Manifest *rawManifest `json:"manifest,omitempty"` // set if the sender's replica cannot get it
-
-	// Silent is set if the upstream does not respond to this coordinator. It is how long the sender
-	// should prefer other nodes.
-	Silent  time.Duration   `json:"silent,omitempty"`
-	Failure json.RawMessage `json:"failure,omitempty"` // the encoded error, if the result crosses the network
-	// IsDenied is set if the lookup failed because the upstream refuses the mesh, whatever error clients get.
-	IsDenied bool `json:"isDenied,omitempty"`
-	// IsNoMesh is set if the upstream has shown that it is another kind of registry.
-	IsNoMesh bool `json:"noMesh,omitempty"`
-
-	Tags      []string        `json:"tags,omitempty"`
-	Referrers []v1.Descriptor `json:"referrers,omitempty"`
-	Moving    []digest.Digest `json:"moving,omitempty"`
-	// IsPartial is set if the upstream says that its list of repositories is not complete.
-	IsPartial bool `json:"partial,omitempty"`
-
-	Granted upstream.Token  `json:"granted,omitzero"`
-	Budget  upstream.Budget `json:"budget,omitzero"`
-}
 
 const (
 	lookupTimeout   = time.Minute         // bounds one lookup at the upstream
@@ -200,6 +64,9 @@ type upstreamClient struct {
 	plannedMoves    work.Cache[pendingMove, struct{}] // moves that were recently found to be too early
 	deferredStores  work.Tasks[reference]             // manifests and tags that wait for a quorum
 
+	waitFetches       work.Tasks[waitFetch]           // background downloads for waiting tags
+	recentWaitFetches work.Cache[waitFetch, struct{}] // those that need not be repeated now
+
 	silence silenceDetector
 
 	mu           sync.Mutex // guards the fields below
@@ -217,6 +84,16 @@ type confirmation struct {
 	digest digest.Digest
 	at     time.Time
 	ttl    time.Duration // how long after that time the tag needs no new check
+
+	// If the tag waits for the minimum age, digest is the image that it serves meanwhile; see tag_waiting.go.
+	isWaiting  bool
+	isUnset    bool // the mesh has no such tag yet
+	isUnserved bool // nobody has pulled the tag, so digest is the image that waits
+}
+
+// toResult returns the answer to a lookup, which the sender may cache for good.
+func (c confirmation) toResult(good time.Duration) lookupResult {
+	return lookupResult{Digest: c.digest, Confirmed: c.at, Good: good, IsWaiting: c.isWaiting, IsUnset: c.isUnset}
 }
 
 // dispatchLookup answers the request q as the coordinator, by calling the handler for its kind.
@@ -231,7 +108,11 @@ func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (l
 	case kindMoves:
 		return lookupResult{Moving: o.listMovingImages(q.Repo)}, nil
 	case kindList:
-		return o.lookupList(ctx, q)
+		f, err := o.lookupList(ctx, q)
+		if err != nil {
+			return f, err
+		}
+		return o.holdBackYoungTags(ctx, q, f), nil
 	}
 	ref, err := oci.ParseReference(q.Reference)
 	if err != nil {
@@ -277,11 +158,18 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if last.ttl > o.m.Pause && o.m.mayBeRecalled(o.u, q.Repo, last.digest) {
 		last.ttl = o.m.Pause
 	}
+	if last.isUnserved && q.isPull() { // a first pull must be recorded
+		last.ttl = 0
+	}
 	if left := last.ttl - time.Since(last.at); left > 0 && !q.IsRecheck && o.m.canServeManifest(q.Repo, last.digest) {
-		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
+		return last.toResult(left), nil
+	}
+	flight := key
+	if o.u.MinAge > 0 && !q.isPull() { // only a pull may be served a new tag
+		flight.name += " no pull"
 	}
 	refresh := func(ctx context.Context) (lookupResult, error) {
-		return o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
+		return o.shareLookup(ctx, o.scopedKey(ctx, flight), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	}
 	if q.IsAttachment && q.Have == "" {
 		return o.resolveUncachedAttachmentTag(ctx, key, refresh)
@@ -344,10 +232,25 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if stored != "" {
 		o.m.trackDeletion(ctx, key, err)
 	}
+	if oci.IsManifestUnknown(err) {
+		o.dropSighting(ctx, key)
+	}
 	if err != nil {
 		return f, o.cacheFailure(ctx, key, err)
 	}
 	head.Digest = o.m.chooseImage(key, head.Digest)
+
+	answer := tagAnswer{tag: key, stored: stored, atUpstream: head.Digest, isPull: q.isPull()}
+	if !hasQuorum && stored != "" && stored == o.m.findFirstPulled(key) { // stored is q.Have then, and no tag
+		answer.stored = ""
+	}
+	switch verdict, err := o.decideOnAge(ctx, answer); {
+	case err != nil:
+		return f, err
+	case verdict.isWaiting:
+		return o.answerWaitingTag(ctx, q, answer, verdict.served, now)
+	}
+
 	lag := lagNone
 	if stored != head.Digest {
 		if f.Fetched, lag, err = o.moveTagOrPassThrough(ctx, q, stored, head.Digest, hasQuorum); err != nil {
@@ -370,13 +273,16 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 			f.Good = 0
 		}
 	}
-	o.cacheTagAnswer(key, confirmation{f.Digest, now, f.Good})
+	o.cacheTagAnswer(key, confirmation{digest: f.Digest, at: now, ttl: f.Good})
 	switch lag {
 	case lagUntilCopied:
 		o.startPendingMove(ctx, q, f.Digest)
 	case lagUntilQuorum:
 		o.storeLater(ctx, q)
 	case lagUntilPulled:
+		if o.u.MinAge > 0 { // the wait ends only when the tag moves
+			o.startWaitFetch(ctx, waitFetch{pendingMove{key, f.Digest}, true}, q.Name, stored)
+		}
 		o.startCatchUp(ctx, pendingMove{key, f.Digest}, q.Name)
 	case lagNone:
 	}
@@ -538,6 +444,10 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 // storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
 // that they need not be present and get no links.
 func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
+	if err := m.guardMinAge(ctx, &p); err != nil {
+		return err
+	}
+
 	p.Manifest.Optional = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional)
 	p.Manifest.Blobs = nil
 	store := func() error { return nil }
@@ -556,6 +466,8 @@ func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 	switch {
 	case errors.Is(err, errNewImageFails):
 		why = "the tag's new image cannot be downloaded from " + u.Host
+	case errors.Is(err, errUnrecorded):
+		why = "the mesh cannot record the tag's new image now"
 	case errors.Is(err, errMeshFails):
 		why = "this node is disconnected from the mesh"
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):
