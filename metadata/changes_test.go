@@ -1,8 +1,10 @@
 package metadata
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -10,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -51,7 +52,7 @@ func TestWhichEntriesAreNewer(t *testing.T) {
 		"no log, and a newer state":     {applied: Position{Term: 2, Index: 6}, isIncomplete: true},
 		"a state beyond the log":        {entries: []*raft.Log{newPushEntry(2, 5)}, applied: Position{Term: 2, Index: 6}, isIncomplete: true},
 	} {
-		log := changeLog{entries: raft.NewInmemStore(), lastCommand: row.applied, level: FeatureLevel, snapshots: make([]raftstore.SnapshotMeta, 1)}
+		log := changeLog{entries: raft.NewInmemStore(), lastCommand: row.applied, snapshots: make([]raftstore.SnapshotMeta, 1)}
 		log.snapshots[0].Term = row.snapshot.Term
 		log.snapshots[0].Index = row.snapshot.Index
 		must(t, log.entries.StoreLogs(row.entries))
@@ -63,69 +64,100 @@ func TestWhichEntriesAreNewer(t *testing.T) {
 	}
 }
 
-func TestBlocksAreNamedBeforeManyPushes(t *testing.T) {
-	const pushes = maxChangeNames + 1
-	log := changeLog{entries: raft.NewInmemStore(), level: FeatureLevel}
-	for index := range uint64(pushes) {
-		must(t, log.entries.StoreLog(newPushEntry(1, index+1)))
-	}
-	block := &wire.Command{Now: 999, Op: &wire.Command_Settings{}, Audit: &wire.AuditEntry{Operation: "addBlock", Account: "ann"}}
-	data, _ := proto.Marshal(block)
-	must(t, log.entries.StoreLog(&raft.Log{Term: 1, Index: pushes + 1, Type: raft.LogCommand, Data: data}))
-
-	got := log.readChanges(Position{})
-	first := []string{"addBlock by ann", "push of app:1", "push of app:2"}
-	if got.Images != pushes || got.Settings != 1 || len(got.Names) != maxChangeNames || !slices.Equal(got.Names[:3], first) || got.Last.UnixNano() != 999 {
-		t.Errorf("the changes are %+v, want all counted, %d names that begin with %q, and the time of the block", got, maxChangeNames, first)
-	}
-}
-
-func TestBookkeepingAndRepeatsAreNotNamed(t *testing.T) {
-	audited := func(operation string) *wire.Command {
-		return &wire.Command{Op: &wire.Command_Settings{}, Audit: &wire.AuditEntry{Operation: operation, Account: "ann"}}
-	}
-	log := changeLog{entries: raft.NewInmemStore(), level: FeatureLevel}
-	for i, cmd := range []*wire.Command{audited("addBlock"), {Op: &wire.Command_Settings{}}, audited("removeAccount"), audited("removeAccount")} {
+// listLogged returns the changes of a log with these commands, as one line.
+func listLogged(t *testing.T, commands ...*wire.Command) string {
+	t.Helper()
+	log := changeLog{entries: raft.NewInmemStore()}
+	for i, cmd := range commands {
 		data, _ := proto.Marshal(cmd)
 		must(t, log.entries.StoreLog(&raft.Log{Term: 1, Index: uint64(i + 1), Type: raft.LogCommand, Data: data}))
 	}
 
-	got := log.readChanges(Position{})
-	want := []string{"addBlock by ann", "removeAccount by ann"}
-	if got.Settings != 3 || got.Images != 0 || got.IsIncomplete || got.IsEmpty() || !slices.Equal(got.Names, want) {
-		t.Errorf("the changes are %+v, want 3 of settings, named %q", got, want)
+	var names []string
+	for _, c := range log.readChanges(Position{}).Logged {
+		names = append(names, strings.Join(strings.Fields(fmt.Sprint(c.Action, " ", c.Tag, " ", c.Digest)), " "))
+	}
+	return strings.Join(names, "; ")
+}
+
+func TestChangesHaveTheNewestStateOfEachTag(t *testing.T) {
+	push := func(tag, digest string, children ...string) *wire.Command {
+		op := &wire.Manifest{Repo: "app", Tags: strings.Fields(tag), Digest: digest, Children: children}
+		return &wire.Command{Op: &wire.Command_Manifest{Manifest: op}}
+	}
+	untag := &wire.Command{Op: &wire.Command_Untag{Untag: &wire.Untag{Repo: "app", Tag: "v"}}}
+	deleteX := &wire.Command{Op: &wire.Command_Unmanifest{Unmanifest: &wire.Unmanifest{Repo: "app", Digest: "x"}}}
+	elsewhere := push("v", "y")
+	elsewhere.GetManifest().Repo = "app2"
+	setting := func(id string) *wire.Command { return &wire.Command{RequestId: id, Op: &wire.Command_Settings{}} }
+
+	for name, row := range map[string]struct {
+		commands []*wire.Command
+		want     string
+	}{
+		"two tags":             {[]*wire.Command{push("v w", "x")}, "push v x; push w x"},
+		"a tag moves":          {[]*wire.Command{push("v", "x"), push("v", "y")}, "push v y"},
+		"another repository":   {[]*wire.Command{push("v", "x"), elsewhere}, "push v x; push v y"},
+		"a tag is deleted":     {[]*wire.Command{push("v", "x"), untag}, "deletion v"},
+		"and pushed again":     {[]*wire.Command{untag, push("v", "x")}, "push v x"},
+		"its image is deleted": {[]*wire.Command{push("v", "x"), deleteX}, "deletion v; deletion x"},
+		"and gets another tag": {[]*wire.Command{push("v", "x"), deleteX, push("w", "x")}, "deletion v; push w x"},
+		"an index":             {[]*wire.Command{push("", "x"), push("", "y"), push("v", "z", "x")}, "push y; push v z"},
+		"equal settings":       {[]*wire.Command{setting("1"), setting("2")}, "change; change"},
+		"a retry":              {[]*wire.Command{setting("1"), setting("1")}, "change"},
+	} {
+		if got := listLogged(t, row.commands...); got != row.want {
+			t.Errorf("%s: the changes are %q, want %q", name, got, row.want)
+		}
 	}
 }
 
-// A new operation fails this test until it has a name or is known to be bookkeeping.
-func TestEachOperationIsAChangeOrBookkeeping(t *testing.T) {
-	bookkeeping := []string{
-		"link", "expire", "member", "lost", "standing", "recover", "settings", "amend", "cursor", "pulls", "forget", "audit_only",
-		"bucket_save", "bucket_loss", "bucket_faults",
-	}
-	name := func(cmd *wire.Command, level uint32) string {
-		if name := nameSettingsChange(cmd, level); name != "" {
-			return name
-		}
-		return nameImageChange(cmd)
-	}
+func TestOnlyWhatAClientMayHaveAskedForCounts(t *testing.T) {
+	client := t.Context()
+	mesh := WithAutomatic(client)
+	push := &wire.Command_Manifest{Manifest: &wire.Manifest{Repo: "app"}}
+	audit := &wire.AuditEntry{Operation: "addBlock"}
 
+	for name, row := range map[string]struct {
+		ctx    context.Context // nil for version 0.10.0
+		cmd    *wire.Command
+		counts bool
+	}{
+		"an anonymous push":     {client, &wire.Command{Op: push}, true},
+		"a push of the mirror":  {mesh, &wire.Command{Op: push, Actor: "ann"}, false},
+		"an enrolment":          {client, &wire.Command{Op: &wire.Command_Sites{}}, true},
+		"a summary":             {mesh, &wire.Command{Op: &wire.Command_Sites{}}, false},
+		"a block":               {client, &wire.Command{Op: &wire.Command_Settings{Settings: &wire.Settings{}}, Audit: audit}, true},
+		"an applied file":       {mesh, &wire.Command{Op: &wire.Command_Settings{Settings: &wire.Settings{}}, Audit: audit}, true},
+		"the use of an account": {client, &wire.Command{Op: &wire.Command_Settings{Settings: &wire.Settings{}}}, false},
+		"a setting of 0.10.0":   {nil, &wire.Command{Op: &wire.Command_Settings{}, RequestId: "ABC"}, true},
+		"an unknown operation":  {nil, &wire.Command{Version: 1}, true},
+	} {
+		if row.ctx != nil {
+			row.cmd.RequestId = newRequestID(row.ctx, row.cmd)
+		}
+		if got := listLogged(t, row.cmd); (got != "") != row.counts {
+			t.Errorf("%s: the changes are %q, want one: %t", name, got, row.counts)
+		}
+	}
+}
+
+// A new operation fails this test until listEffects knows it.
+func TestOnlySettingsAndSitesCountAsConfiguration(t *testing.T) {
 	operations := new(wire.Command).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range operations.Len() {
 		cmd := new(wire.Command)
 		cmd.ProtoReflect().Mutable(operations.Get(i))
 		operation := string(operations.Get(i).Name())
-		got := name(cmd, FeatureLevel)
-		if (got == "") != slices.Contains(bookkeeping, operation) || got == name(new(wire.Command), FeatureLevel) {
-			t.Errorf("the operation %s is named %q, want a name of its own unless it is bookkeeping", operation, got)
+
+		got := listLogged(t, cmd)
+		if (got == string(ActionConfigure)) != slices.Contains([]string{"settings", "sites", "policy"}, operation) {
+			t.Errorf("the operation %s has the changes %q", operation, got)
 		}
 	}
 
-	if name(&wire.Command{Op: &wire.Command_Settings{}}, state.LevelLifecycle-1) == "" || name(&wire.Command{Op: &wire.Command_Settings{}}, state.LevelLifecycle) != "" {
-		t.Error("a setting without an audit entry: want it to count only at the levels without a trail")
-	}
-	if got := name(&wire.Command{Op: &wire.Command_Unlink{Unlink: &wire.Unlink{UnlessPermanent: true}}}, FeatureLevel); got != "" {
-		t.Errorf("the release of a cached blob is named %q, want it to be bookkeeping", got)
+	if got := listLogged(t, &wire.Command{Op: &wire.Command_Unlink{Unlink: &wire.Unlink{UnlessPermanent: true}}}); got != "" {
+		t.Errorf("the release of a cached blob has the changes %q, want none", got)
 	}
 }
 
@@ -139,7 +171,7 @@ func TestLogThatCannotBeReadMayHaveChanges(t *testing.T) {
 }
 
 func TestChangesEndAtAnUnreadableEntry(t *testing.T) {
-	log := changeLog{entries: raft.NewInmemStore(), level: FeatureLevel}
+	log := changeLog{entries: raft.NewInmemStore()}
 	must(t, log.entries.StoreLogs([]*raft.Log{newPushEntry(1, 1), newPushEntry(1, 3)}))
 
 	if got := log.readChanges(Position{}); got.Images != 1 || !got.IsIncomplete {

@@ -39,6 +39,7 @@
 //	settings.go            reads and writes of settings
 //	sites.go               reads and writes of site records, and the view for site lists
 //	propose.go             sends a command to the leader, with safe retries
+//	automatic.go           marks the commands that no client has asked for
 //	levels.go              which commands the feature levels of the members allow
 //	futures.go             waits for Raft's futures, also across a shutdown
 //	peer.go                HTTP requests between nodes
@@ -51,9 +52,11 @@
 //	backup.go              backup and restore
 //	bucket.go              the marks of blobs that are saved in the bucket
 //	backup_local.go        backup without a leader
+//	backup_stopped.go      backup of the metadata of a stopped node
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery
 //	changes.go             the changes in a log that another copy of the mesh lacks
+//	changes_commands.go    what each command does to images and settings
 //	resync.go              replaces corrupt or diverged metadata with the leader's
 //	resync_wait.go         keeps and serves the old metadata until its replacement is certain
 //	resync_votes.go        limits the vote of a node that has lost entries

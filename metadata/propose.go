@@ -3,7 +3,6 @@ package metadata
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"time"
@@ -61,7 +60,6 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	cmd.Version = 1
-	cmd.RequestId = rand.Text()
 	if err := c.confirmFeatureLevel(ctx, cmd); err != nil {
 		return proposalResult{}, err
 	}
@@ -79,6 +77,7 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	if err != nil {
 		return proposalResult{}, err
 	}
+	cmd.RequestId = newRequestID(ctx, cmd)
 	out, err := c.proposeWithRetry(ctx, cmd)
 	if err != nil {
 		return proposalResult{}, err

@@ -53,7 +53,7 @@ func (r *recovery) preview() (out Recovered, err error) {
 		return l.IsRival && !slices.ContainsFunc(roster.Members, func(m Member) bool { return m.Name == l.NodeName })
 	})
 	if r.cfg.Since != nil {
-		out.Changes = changeLog{r.logs, metas, out.LastCommand, r.state.Level()}.readChanges(*r.cfg.Since)
+		out.Changes = changeLog{r.logs, metas, out.LastCommand}.readChanges(*r.cfg.Since)
 		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil
 	}
 	if r.damagedLog != nil {

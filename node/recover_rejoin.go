@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/lost"
 )
 
 // Rejoining holds the options of Rejoin.
@@ -25,8 +26,18 @@ type Rejoined struct {
 	Lost  metadata.Changes // those that the recovered mesh lacks
 	Aside string           // directory of the metadata that was set aside
 
+	// Report lists all changes of Lost.
+	Report LostReport
+
 	IsRunning bool // the node has been waiting, and needs no start
 }
+
+type (
+	// LostChange is a change that the recovered mesh lacks.
+	LostChange = lost.Change
+	// LostReport lists such changes, and names the files that keep them.
+	LostReport = datadir.LostReport
+)
 
 // ErrLossNotAccepted is the error of Rejoin for a node that may have newer changes.
 var ErrLossNotAccepted = errors.New("this node may have changes that the recovered mesh lacks: repeat them there, and add --accept-loss")
@@ -35,6 +46,9 @@ var ErrLossNotAccepted = errors.New("this node may have changes that the recover
 // The node keeps its blobs, and finds the mesh through the nodes that it knew. Rejoin is safe to repeat.
 // It also ends the wait of a running node that has newer changes.
 func Rejoin(r Rejoining) (Rejoined, error) {
+	if r.Log == nil {
+		r.Log = slog.New(slog.DiscardHandler)
+	}
 	if _, err := os.Stat(r.Data); err != nil {
 		return Rejoined{}, fmt.Errorf("data folder: %w", err)
 	}
@@ -44,7 +58,7 @@ func Rejoin(r Rejoining) (Rejoined, error) {
 	f, err := datadir.Open(r.Data)
 	if errors.Is(err, datadir.ErrInUse) {
 		if waiting, isWaiting := datadir.FindWaitingNode(r.Data); isWaiting {
-			out, err := r.carryOut(waiting.PlanRejoin(), waiting.AcceptLoss)
+			out, err := r.carryOut(waiting.PlanRejoin(), func() (string, error) { return waiting.AcceptLoss(r.Log) })
 			out.IsRunning = true
 			return out, err
 		}
@@ -58,12 +72,12 @@ func Rejoin(r Rejoining) (Rejoined, error) {
 	if err != nil {
 		return Rejoined{}, err
 	}
-	return r.carryOut(plan, func() (string, error) { return f.Rejoin(plan) })
+	return r.carryOut(plan, func() (string, error) { return f.Rejoin(plan, r.Log) })
 }
 
 // carryOut calls rejoin if the options approve plan.
 func (r Rejoining) carryOut(plan datadir.RejoinPlan, rejoin func() (aside string, err error)) (out Rejoined, err error) {
-	out = Rejoined{Mesh: plan.Cluster.ID, Epoch: plan.Cluster.Epoch, Lost: plan.Lost}
+	out = Rejoined{Mesh: plan.Cluster.ID, Epoch: plan.Cluster.Epoch, Lost: plan.Lost, Report: plan.ReportLost()}
 	if !out.Lost.IsEmpty() && !r.AcceptLoss {
 		return out, ErrLossNotAccepted
 	}
@@ -72,5 +86,8 @@ func (r Rejoining) carryOut(plan datadir.RejoinPlan, rejoin func() (aside string
 	}
 
 	out.Aside, err = rejoin()
+
+	// The backup may have failed.
+	out.Report = plan.ReportLost()
 	return out, err
 }

@@ -1,6 +1,9 @@
 package admin
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // AuditList is the response of GET /flotilla/v1/audit.
 type AuditList struct {
@@ -41,4 +44,31 @@ type AuditChange struct {
 	Field     string   `json:"field,omitempty"`     // such as anonymous.pull or rules[2]; empty for the whole setting
 	Before    string   `json:"before,omitempty"`    // empty if the field or setting was added
 	After     string   `json:"after,omitempty"`     // empty if it was removed
+}
+
+// FormatAuditDiff returns a line for each change, which starts with "+" for an addition, "-" for a removal, and "~" for
+// another change. A last line counts the omitted changes, if there are any.
+func FormatAuditDiff(diff []AuditChange, omitted int) (lines []string) {
+	for _, c := range diff {
+		name := QuoteIfUnprintable(strings.Join(append([]string{c.Key}, c.OtherKeys...), ", "))
+		if c.Field != "" {
+			name += " " + QuoteIfUnprintable(c.Field)
+		}
+
+		before := QuoteIfUnprintable(c.Before)
+		after := QuoteIfUnprintable(c.After)
+		switch {
+		case before == "":
+			lines = append(lines, "+ "+name+": "+after)
+		case after == "":
+			lines = append(lines, "- "+name+": "+before)
+		default:
+			lines = append(lines, "~ "+name+": "+before+" -> "+after)
+		}
+	}
+
+	if omitted > 0 {
+		lines = append(lines, "and "+Pluralize(omitted, "more change", "more changes")+", which did not fit")
+	}
+	return lines
 }

@@ -99,5 +99,14 @@ func (r *DryRun) Applied() (index uint64, logTime time.Time) {
 // Roster returns the cluster record and the members after the entries applied so far.
 func (r *DryRun) Roster() (*Roster, error) { return loadRoster(r.t.batch) }
 
+// Checkpoint returns the state after the entries applied so far. It is valid until r is closed, and needs no Close of its own.
+func (r *DryRun) Checkpoint() (*Checkpoint, error) {
+	if err := r.t.batch.Set([]byte{keyProgress}, r.t.progress.encode(), nil); err != nil {
+		return nil, err
+	}
+	size, err := streamSize(r.t.batch)
+	return &Checkpoint{db: r.t.batch, Size: size}, err
+}
+
 // Close discards the dry run. Call it before closing the State.
 func (r *DryRun) Close() error { return r.t.batch.Close() }

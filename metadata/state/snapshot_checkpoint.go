@@ -34,7 +34,7 @@ func (s *State) MakeCheckpoint(dir string, index uint64) error {
 
 // Checkpoint is a read-only, point-in-time copy of the state.
 type Checkpoint struct {
-	db   *pebble.DB
+	db   pebble.Reader
 	Size int64 // length of its snapshot stream, in bytes
 }
 

@@ -131,6 +131,15 @@ var actions = map[string]action{
 	"return":      {run: (*world).returnZone},
 	"main-zone":   {run: (*world).setMainZone},
 
+	// generateFailoverScript draws these.
+	"prepare-sides": {run: (*world).prepareSides},
+	"isolate":       {run: (*world).isolateZone},
+	"change":        {run: (*world).changeOnSide},
+	"expire":        {run: (*world).expireOnSide},
+	"contact":       {run: (*world).contactSide},
+	"switch-sides":  {run: (*world).switchSides},
+	"reunite":       {run: (*world).reuniteSides},
+
 	"renew-robot":  {run: (*world).renewExpiringRobot},
 	"tag-form":     {run: (*world).submitTagForm},
 	"mount":        {run: (*world).pushWithMounts},

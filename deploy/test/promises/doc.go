@@ -82,6 +82,12 @@
 // serve the same images, as must their backups. Only mirrored images may be left in the bucket alone. The seeds that are multiples
 // of 4 make such scripts of comparedMoves.
 //
+// # Failovers
+//
+// In the seeds from 3000001 on, zone a goes on alone, zone b takes over, and zone a returns. Each side draws pushes, revocations,
+// mirrored pulls, saves, retention and contacts of the shop. Each acknowledged change must be present, or be named by "flotilla
+// recover --rejoin", whose commands then run. In even seeds nothing is lost, so there must be no alarm.
+//
 // # Running
 //
 // "make promises" runs the directed scripts, and then histories and random scripts. It shrinks a random script that
@@ -135,6 +141,7 @@
 //	actions_test.go           the table of actions
 //	generate_test.go          the state machine that makes a script of a seed
 //	generate_bucket_test.go   the scripts of the seeds for the bucket
+//	generate_failover_test.go the scripts of the seeds for failovers
 //	draw_test.go              the arguments of each action
 //	steps_images_test.go      pushes, pulls, tags and deletions
 //	steps_pages_test.go       the forms that set and promote a tag
@@ -164,6 +171,7 @@
 //	steps_credentials_test.go withdrawn passwords, tokens and sites; the accounts of an initial document
 //	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
 //	steps_failover_test.go    a lost quorum, "flotilla failover", and the way back
+//	steps_sides_test.go       changes on both sides of a failover, and the shop between them
 //	steps_placement_test.go   nodes that join and go, failure domains, full disks and unreadable files
 //	steps_keeping_test.go     eviction, running images, and what must stay
 //	steps_site_use_test.go    what the centre holds for sites, and what they use
@@ -183,6 +191,7 @@
 //	promise_monitors_test.go  promise 2 in metrics and probes
 //	promise_healing_test.go   promise 6
 //	promise_bucket_test.go    promise 7, and the faults that test it
+//	promise_return_test.go    promise 5 when the old side of a failover returns
 //	promise_running_test.go   promise 8, and a site that reports as version 0.9.0 does
 //	promise_comparison_test.go one history with and without a bucket
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps

@@ -111,7 +111,7 @@ var comparedMoves = []bucketMove{
 func isComparedSeed(seed int) bool { return seed%4 == 0 }
 
 // hasSingleCentre selects two of three seeds for the bucket. Most orders need no second node, and one costs a fraction.
-func hasSingleCentre(seed int) bool { return seed >= firstBucketSeed && seed%3 != 0 }
+func hasSingleCentre(seed int) bool { return isBucketSeed(seed) && seed%3 != 0 }
 
 // bucketPlan draws the script of a seed for the bucket.
 type bucketPlan struct {

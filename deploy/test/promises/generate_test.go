@@ -158,6 +158,9 @@ func drawScript(t *rapid.T, isRollout bool) script {
 }
 
 func generateScript(seed int) script {
+	if seed >= firstFailoverSeed {
+		return generateFailoverScript(seed)
+	}
 	if seed >= firstBucketSeed {
 		return generateBucketScript(seed)
 	}
@@ -166,11 +169,15 @@ func generateScript(seed int) script {
 }
 
 // listSeeds returns count seeds from first on, with a seed for rollouts and one for the bucket after every third.
+// One for a failover follows every twelfth.
 func listSeeds(first, count int) (seeds []int) {
 	for i := range count {
 		seeds = append(seeds, first+i)
 		if i%3 == 2 && first < firstRolloutSeed {
 			seeds = append(seeds, firstRolloutSeed+(first+i-2)/3, firstBucketSeed+(first+i-2)/3)
+		}
+		if i%12 == 2 && first < firstRolloutSeed {
+			seeds = append(seeds, firstFailoverSeed+(first+i-2)/12)
 		}
 	}
 	return seeds

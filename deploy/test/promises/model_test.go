@@ -44,6 +44,8 @@ type model struct {
 	withdrawn, backedUpWithdrawn []credential
 	namesMade                    int
 
+	sides sides
+
 	pods        []pod
 	olderSecret string // of the site that reports as version 0.9.0 does; "" until it has enrolled
 

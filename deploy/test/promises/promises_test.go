@@ -43,6 +43,7 @@ type search struct {
 	tally         tally
 	passed, stuck int
 	withBucket    int             // the part of passed
+	withFailover  int             // likewise
 	failures      map[int]outcome // by seed
 }
 
@@ -64,8 +65,10 @@ func (s *search) runSeed(ctx context.Context, seed int) {
 		}
 	case o.stuck == nil:
 		s.passed++
-		if seed >= firstBucketSeed {
+		if isBucketSeed(seed) {
 			s.withBucket++
+		} else if seed >= firstFailoverSeed {
+			s.withFailover++
 		}
 		if os.Getenv("PROMISE_KEEP") != "" {
 			s.t.Logf("seed %d passed\n%s", seed, o.trace)
@@ -89,7 +92,7 @@ func (s *search) checkCoverage() {
 		names = append(names, string(c))
 	}
 	for _, name := range names {
-		if s.passed-s.withBucket >= longRun && s.tally[name].done == 0 {
+		if s.passed-s.withBucket-s.withFailover >= longRun && s.tally[name].done == 0 {
 			s.t.Errorf("%q never succeeded", name)
 		}
 	}

@@ -5,11 +5,17 @@ package promises
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node"
 )
 
 // commands have an exit code that claims something. IMAGE and ZONE stand for the step's arguments.
@@ -39,9 +45,31 @@ func buildProgram(t *testing.T) string {
 	return path
 }
 
-// runCommand runs flotilla in the world's folder. Its clock does not leap, so no days may have passed.
+// runCommand runs flotilla in the world's folder, with the mesh's secret.
 func (w *world) runCommand(ctx context.Context, m *machine, line string) error {
-	return w.runCommandWith(ctx, m, []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}, line)
+	variables, stop := w.actAsOperator(m)
+	defer stop()
+	return w.runCommandWith(ctx, m, variables, line)
+}
+
+// actAsOperator returns the variables of a command that uses the mesh's secret. A command's clock does not leap, so after a
+// leap they name a proxy that replaces its token, until stop.
+func (w *world) actAsOperator(m *machine) (variables []string, stop func()) {
+	variables = []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}
+	if w.ahead == 0 {
+		return variables, func() {}
+	}
+
+	proxy := httptest.NewServer(&httputil.ReverseProxy{
+		Transport: &http.Transport{DisableKeepAlives: true},
+		Rewrite: func(r *httputil.ProxyRequest) {
+			token, _ := node.OperatorToken(m.SecretFile, w.now()) // without one, the node refuses
+			r.SetURL(&url.URL{Scheme: "http", Host: m.publicAddr()})
+			r.Out.Header.Set("Authorization", "Bearer "+token)
+		},
+		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
+	})
+	return append(variables, "FLOTILLA_SERVER="+proxy.URL), proxy.Close
 }
 
 // prepareCommand adds variables, and has the robot's password as its input. A saved login also works after days have passed.

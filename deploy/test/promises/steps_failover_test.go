@@ -57,6 +57,11 @@ func (w *world) loseQuorum(ctx context.Context, s step) error {
 		}
 	}
 	w.endHold(true)
+	return w.startWithoutLeader(ctx, survivors)
+}
+
+// startWithoutLeader brings the survivors up, and waits until they know that they have no leader.
+func (w *world) startWithoutLeader(ctx context.Context, survivors []*machine) error {
 	if err := w.bringUp(ctx, survivors...); err != nil {
 		return err
 	}

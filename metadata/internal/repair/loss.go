@@ -32,7 +32,7 @@ type Loss struct {
 	// From and To enclose the changes. Either is zero if it is unknown.
 	From, To time.Time `json:",omitzero"`
 	Cause    string
-	// Changes names some of the changes. It is no part of the warning, which every account may read.
+	// Changes names the revocations among the changes, and some others. It is no part of the warning, which every account may read.
 	Changes []string `json:",omitempty"`
 	// NodeID and NodeName identify a node of another epoch that still has the changes, if there is one.
 	NodeID, NodeName string `json:",omitempty"`
@@ -74,7 +74,8 @@ func (l Loss) Describe(dir string) string {
 	}
 	file := cmp.Or(l.OldFile, filepath.Join(dir, LossFile))
 	if len(l.Changes) > 0 {
-		file += ", which lists the changes"
+		file += fmt.Sprintf(", which names the revocations; on %s, flotilla recover --rejoin lists all changes, "+
+			"and keeps the list in raft.aside-N.txt", l.NodeName)
 	}
 	return fmt.Sprintf("%s; deletions, removals of accounts and blocks of that time are undone too; this node collects no blobs until %s, "+
 		"or until you delete %s", l.Summarize(), end, file)

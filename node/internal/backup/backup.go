@@ -190,6 +190,13 @@ func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs
 	return nil
 }
 
+// WriteStale writes an archive without blobs of a snapshot that no leader has confirmed. It needs no running node.
+func WriteStale(w io.Writer, snapshot *metadata.Backup, currentAsOf time.Time) error {
+	report := admin.BackupReport{Stale: true, CurrentAsOf: currentAsOf}
+	aw := &archiveWriter{tar: tar.NewWriter(w), snapshot: snapshot, isBestEffort: true, report: report}
+	return aw.writeReportAndMetadata()
+}
+
 func (w *archiveWriter) writeReportAndMetadata() error {
 	if err := w.snapshot.OmitSetting(admin.TokenKeysSetting); err != nil {
 		return err

@@ -7,14 +7,14 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/lost"
 )
 
 // comparisonFile holds the Comparison of a fenced node.
 const comparisonFile = "comparison.json"
 
-// maxNamesInMessage limits the changes that an error names.
+// maxNamesInMessage limits the changes that an error names besides the revocations.
 const maxNamesInMessage = 5
 
 // Comparison tells a fenced node's history from that of the recovered mesh. It is stored for flotilla recover, which uses
@@ -22,6 +22,8 @@ const maxNamesInMessage = 5
 type Comparison struct {
 	Own   LogPosition      `json:"own"` // the last command of this node; any other log makes the comparison void
 	Ahead metadata.Changes `json:"ahead"`
+	// Lost lists all changes of Ahead. SaveComparison sets it.
+	Lost []lost.Change `json:"lost,omitempty"`
 	// Behind has the changes of the recovered mesh since the recovery.
 	Behind metadata.Changes `json:"behind"`
 	// IsFailover says that flotilla failover has made the recovery.
@@ -29,7 +31,10 @@ type Comparison struct {
 }
 
 // SaveComparison stores c.
-func (f *Dir) SaveComparison(c Comparison) error { return f.writeJSON(comparisonFile, c) }
+func (f *Dir) SaveComparison(c Comparison) error {
+	c.Lost = lost.List(c.Ahead.Logged)
+	return f.writeJSON(comparisonFile, c)
+}
 
 // LoadComparison returns the comparison of the metadata that found describes, or nil.
 func (f *Dir) LoadComparison(found metadata.Recovered) *Comparison {
@@ -78,15 +83,19 @@ func CountChanges(c metadata.Changes) string {
 	}
 }
 
-// nameChanges is CountChanges with the first names, in one line.
+// nameChanges is CountChanges with the revocations and the first other names, in one line.
 func nameChanges(c metadata.Changes) string {
-	if len(c.Names) == 0 {
-		return CountChanges(c)
+	var names []string
+	for _, name := range c.Names {
+		if len(names) == c.Revocations+maxNamesInMessage {
+			names = append(names, "...")
+			break
+		}
+		names = append(names, admin.QuoteIfUnprintable(name))
 	}
 
-	names := strings.Join(c.Names[:min(len(c.Names), maxNamesInMessage)], ", ")
-	if len(c.Names) > maxNamesInMessage {
-		names += ", ..."
+	if len(names) == 0 {
+		return CountChanges(c)
 	}
-	return fmt.Sprintf("%s (%s)", CountChanges(c), mesh.OneLine(names))
+	return fmt.Sprintf("%s (%s)", CountChanges(c), strings.Join(names, ", "))
 }

@@ -12,4 +12,5 @@
 //	recovery.go    starts a new epoch, and records where the log ended
 //	origin.go      the recovery with which the epoch began
 //	comparison.go  what a fenced node and the recovered mesh lack of each other
+//	lost.go        the list and the backup beside metadata that is set aside with changes
 package datadir

@@ -27,8 +27,9 @@ func (f *Dir) fencedError(epoch string) error {
 	lacks := "its changes could not be compared with those of the recovered mesh, which the next start tries again"
 	advice := "to give up any newer changes, run " + rejoin + " --accept-loss"
 	if c := f.readComparison(); c != nil && c.Own.Epoch == f.CurrentState().Epoch {
+		c.Behind.Revocations = 0 // those are in force
 		lacks = fmt.Sprintf("the recovered mesh lacks %s of this node, and this node lacks %s of that mesh", nameChanges(c.Ahead), nameChanges(c.Behind))
-		advice = "repeat this node's changes there, and run " + rejoin + " --accept-loss"
+		advice = "repeat this node's changes there, which flotilla recover --rejoin lists in full, and run " + rejoin + " --accept-loss"
 		if c.Ahead.IsEmpty() {
 			advice = "run " + rejoin
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/lost"
 )
 
 // errNoOtherEpoch keeps a member of a healthy mesh from giving up its metadata.
@@ -21,10 +22,14 @@ type RejoinPlan struct {
 	Cluster metadata.Cluster // has the epoch that the node gives up
 	Lost    metadata.Changes
 
+	// listed has all changes of Lost.
+	listed []lost.Change
 	// unreported is the node's last change, unless the recovered mesh knows what it lacks. The node compares it when it joins.
 	unreported LogPosition
 	// aside is the directory with the old metadata, if the node has set that aside already.
 	aside string
+	// files is the path of the list and of the backup, without their suffixes.
+	files string
 }
 
 // PlanRejoin returns what a stopped node would give up to join another epoch of its mesh.
@@ -34,6 +39,7 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 		return f.planPendingRejoin(), nil
 	}
 	plan := RejoinPlan{Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}}
+	plan.files = f.findLostFiles("")
 
 	// If both sides were recovered, this one loses all changes of its epoch.
 	var since *metadata.Position
@@ -51,9 +57,11 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 
 	if c := f.LoadComparison(found); c != nil && f.IsFenced() {
 		plan.Lost = c.Ahead
+		plan.listed = c.Lost
 		return plan, nil
 	}
 	plan.Lost = found.Changes
+	plan.listed = lost.List(found.Changes.Logged)
 	plan.Lost.IsIncomplete = true
 	plan.unreported = FindLastChange(found)
 	return plan, nil
@@ -66,8 +74,10 @@ func (f *Dir) planPendingRejoin() RejoinPlan {
 		Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)},
 		aside:   metadata.Aside(f.Path(CatalogDir)),
 	}
+	plan.files = f.findLostFiles(plan.aside)
 	if c := f.readComparison(); c != nil && c.Own.Epoch == state.After {
 		plan.Lost = c.Ahead
+		plan.listed = c.Lost
 		return plan
 	}
 
@@ -82,7 +92,11 @@ func (p RejoinPlan) nextState() State {
 }
 
 // Rejoin carries out plan, and returns the directory that has the old metadata.
-func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
+func (f *Dir) Rejoin(plan RejoinPlan, log *slog.Logger) (aside string, err error) {
+	if err := f.saveLost(plan, log); err != nil {
+		return "", err
+	}
+
 	// The node must not tell others where a recovery began that it gives up.
 	if origin := f.LoadOrigin(); origin != nil && !f.IsFenced() {
 		if err := f.replaceRecovery(origin.From.Epoch); err != nil {
@@ -133,7 +147,12 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 	}
 
 	if c != nil && !hasNothingNewer {
-		log.Error("the recovered mesh lacks changes of this node", "changes", c.Ahead.Names, "count", CountChanges(c.Ahead))
+		plan := RejoinPlan{Lost: c.Ahead, listed: c.Lost, files: f.findLostFiles("")}
+		log.Error("the recovered mesh lacks changes of this node",
+			"changes", c.Ahead.Names, "count", CountChanges(c.Ahead), "list", plan.files+lostListSuffix)
+		if err := f.saveLost(plan, log); err != nil {
+			return err
+		}
 	}
 	aside, err := f.prepareRejoin(found.Cluster, next)
 	if err == nil {
@@ -144,7 +163,10 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 
 // InspectMetadata describes the metadata of the stopped node, with the changes after since unless that is nil.
 func (f *Dir) InspectMetadata(since *metadata.Position, log *slog.Logger) (metadata.Recovered, error) {
-	return metadata.Recover(metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log})
+	cfg := metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log}
+	found, err := metadata.Recover(cfg)
+	found.Changes = lost.AddNames(found.Changes)
+	return found, err
 }
 
 // prepareRejoin makes the next start join a later epoch of the mesh c, on the conditions in next. It returns the

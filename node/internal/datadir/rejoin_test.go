@@ -146,14 +146,14 @@ func TestPlanRejoin(t *testing.T) {
 			continue
 		}
 
-		aside, err := f.Rejoin(plan)
+		aside, err := f.Rejoin(plan, discard)
 		want := State{ID: member.state.ID, Returning: member.state.Cluster, After: 1, MayRenewIdentity: true, LastChange: plan.unreported}
 		if err != nil || aside != f.Path("raft.aside-1") || f.CurrentState() != want || f.IsFenced() {
 			t.Errorf("%s: the rejoin: %v, with %+v and %q; want %+v, the metadata aside, and no fence", name, err, f.CurrentState(), aside, want)
 		}
 
 		plan, planErr := f.PlanRejoin(discard)
-		repeated, err := f.Rejoin(plan)
+		repeated, err := f.Rejoin(plan, discard)
 		if planErr != nil || err != nil || repeated != aside || metadata.Aside(f.Path(CatalogDir)) != aside {
 			t.Errorf("%s: a repeat names %q (%v, %v), want %q again, and no other", name, repeated, planErr, err, aside)
 		}
@@ -200,7 +200,7 @@ func TestFenceNamesChangesBeforeAdvice(t *testing.T) {
 	many := metadata.Changes{Images: 6, IsIncomplete: true, Names: []string{"a\nb", "2", "3", "4", "5", "6"}}
 	requireSuccess(t, compared(Comparison{Ahead: many, Behind: newerPush})(f))
 	message := f.checkNotFenced().Error()
-	names, advice, _ := strings.Cut(message, "--rejoin")
+	names, advice, _ := strings.Cut(message, "and run flotilla recover --rejoin")
 	isNamed := strings.Contains(names, "at least 6 changes") && strings.Contains(names, "4, 5, ...") && strings.Contains(names, "app:v2")
 	if !isNamed || !strings.HasPrefix(advice, " --accept-loss") || strings.Contains(message, "\n") {
 		t.Errorf("the fence says %q, want one line with both sides' changes, and then the command", message)
@@ -375,7 +375,7 @@ func TestOriginBeginsWithTheRecoveredNodeAndInventsNoTime(t *testing.T) {
 func TestRejoinNeedsACopyOfTheIdentity(t *testing.T) {
 	f := copyAfter(t, foundMesh(t), fence, removeFile("node.key"))
 
-	if _, err := f.Rejoin(RejoinPlan{}); err == nil || !f.CurrentState().IsMember() {
+	if _, err := f.Rejoin(RejoinPlan{}, discard); err == nil || !f.CurrentState().IsMember() {
 		t.Errorf("a rejoin without node.key gives %v and %+v, want an error and no change", err, f.CurrentState())
 	}
 }
@@ -388,7 +388,7 @@ func TestRejoinForgetsOnlyARecoveryThatItGivesUp(t *testing.T) {
 	}
 	for want, events := range map[int][]event{1: {recovered}, 2: {recovered, fence}} {
 		f := copyAfter(t, member, events...)
-		_, err := f.Rejoin(RejoinPlan{})
+		_, err := f.Rejoin(RejoinPlan{}, discard)
 		if ends, _ := f.LoadRecoveries(); err != nil || len(ends) != want || ends[0].Epoch != 6 {
 			t.Errorf("the recoveries after a rejoin are %+v (%v), want the first %d", ends, err, want)
 		}
@@ -400,7 +400,7 @@ func TestRejoinRemovesTheFenceLast(t *testing.T) {
 	plan, err := f.PlanRejoin(discard)
 	requireSuccess(t, err)
 	rejoin := func() error {
-		_, err := f.Rejoin(plan)
+		_, err := f.Rejoin(plan, discard)
 		return err
 	}
 	disktrace.ExpectOrder(t, f.Root, rejoin, "rename * node.json", "rename raft raft.aside-1", "sync .", "remove fenced")

@@ -7,6 +7,7 @@ package datadir
 import (
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -32,7 +33,11 @@ func FindWaitingNode(dir string) (_ WaitingNode, isWaiting bool) {
 func (w WaitingNode) PlanRejoin() RejoinPlan { return w.dir.planPendingRejoin() }
 
 // AcceptLoss lets the node give up its changes, and returns the directory that has the old metadata.
-func (w WaitingNode) AcceptLoss() (aside string, err error) {
+func (w WaitingNode) AcceptLoss(log *slog.Logger) (aside string, err error) {
+	if err := w.dir.saveLost(w.PlanRejoin(), log); err != nil {
+		return "", err
+	}
+
 	aside = metadata.Aside(w.dir.Path(CatalogDir))
 	return aside, w.dir.writeJSON(acceptedLossFile, w.dir.state.LastChange)
 }

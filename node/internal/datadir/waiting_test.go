@@ -33,7 +33,7 @@ func TestRunningNodeGivesUpOnlyTheAcceptedChanges(t *testing.T) {
 		t.Fatalf("the command finds a waiting node: %t, want one with a push", isWaiting)
 	}
 	before := f.CurrentState()
-	_, err = waiting.AcceptLoss()
+	_, err = waiting.AcceptLoss(discard)
 	requireSuccess(t, err)
 	expectWaiting("after the loss was accepted", false)
 

@@ -34,7 +34,7 @@ func parseList(text string) (list sitelist.List, opts ApplyOptions) {
 			list.Grace.Deleted = append(list.Grace.Deleted, word[1:3]+newImage(word[3:]).Digest.String())
 		case word[0] == '-':
 			list.Grace.Withdrawn = append(list.Grace.Withdrawn, word[1:])
-		case strings.HasPrefix(word, "c/"):
+		case strings.HasPrefix(word, "c/"), strings.HasPrefix(word, "d/"):
 			list.Centre = word
 		case name == "runs":
 			for run := range strings.SplitSeq(value, ",") {
@@ -117,6 +117,18 @@ func TestAListIsHeldUnlessItsCentreMayChangeTheTags(t *testing.T) {
 		"another scope after a snapshot":   {"scope=s runs=x5 a:v=2; runs=x1,y6 a:v=1", "centre"},
 		"the same tag from another centre": {"scope=s c/2 a:v=1; a:v=1", ""},
 		"it is moved after a resume":       {"scope=s c/2 a:v=1; a:v=2 resumed", ""},
+		"a failover has lost nothing":      {"runs=x5 a:v=1; c/2 runs=x5,y7 a:v=2", ""},
+		"the site is a release behind":     {"runs=x3 a:v=1; c/2 runs=x5,y7 a:v=3", ""},
+		"it has lost the site's release":   {"runs=x5 a:v=2; c/2 runs=x4,y7 a:v=1", "centre"},
+		"it has lost the site's run":       {"runs=x3,z5 a:v=2; c/2 runs=x3,y7 a:v=1", "centre"},
+		"the site knows no lineage":        {"a:v=2; c/2 runs=x5,y7 a:v=1", "centre"},
+		"the site's run is too old":        {"runs=x1 a:v=2; c/2 runs=" + strings.Repeat("y7,", sitelist.MaxRuns) + "z8 a:v=1", "centre"},
+		"a backup in another mesh":         {"runs=x5 a:v=2; d/1 runs=x6,y7 a:v=1", "centre"},
+		"a failover, and then a branch":    {"runs=x5 a:v=2; c/2+y runs=x5,y7 a:v=1", "centre"},
+		"the old zone answers again":       {"runs=x5 a:v=1; c/2 runs=x5,y7 a:v=2; runs=x8 a:v=1", "centre"},
+		"another scope after a failover":   {"scope=s #5 runs=x5 a:v=1; c/2 #7 runs=x5,y7 a:v=2", ""},
+		"and after a lost release":         {"scope=s #5 runs=x5 a:v=2; c/2 #7 runs=x4,y7 a:v=1", "centre"},
+		"most tags go after a failover":    {"runs=x5 a:v=1 b:v=1 c:v=1; c/2 runs=x5,y7 a:v=1", "removal"},
 		"half of the tags go":              {"a:v=1 b:v=1; a:v=1", ""},
 		"most of them go":                  {"a:v=1 b:v=1 c:v=1; a:v=1 a:w=1 a:x=1", "removal"},
 		"signatures do not count":          {"a:v=1 b:v=1 b:sig=2; a:v=1", ""},
@@ -151,6 +163,8 @@ func TestOnlyANewerListOfItsCentreLiftsABlock(t *testing.T) {
 		"a:v=1; c/2 a:v=2 !x; c/2 a:v=2":  "x",
 		"#5 !x; c/2 #1 !y bundle":         "xy",
 		"!x; c/2 !y; c/3":                 "xy",
+		"runs=x5 !x; c/2 runs=x5,y7":      "",
+		"runs=x5 !x; c/2 runs=x4,y7":      "x",
 
 		"scope=t #2; scope=s #1 !x":                          "",
 		"scope=t #1; scope=s #1 !x":                          "x",

@@ -286,5 +286,5 @@ func (a *Applier) OnLoss(ctx context.Context, repos []string) error {
 	if err != nil {
 		return err
 	}
-	return a.mendEarlierImages(ctx, nil, a.cfg.Now()) // without a link, no pass would follow
+	return a.mendEarlierImages(metadata.WithAutomatic(ctx), nil, a.cfg.Now()) // without a link, no pass would follow
 }

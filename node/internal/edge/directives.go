@@ -28,7 +28,8 @@ func (l *ledger) acceptWithDirectives(list sitelist.List, opts ApplyOptions, rea
 	if s := l.Scopes[opts.Scope]; s != nil {
 		before = *s
 	}
-	isSameCentre := list.Centre == before.List.Centre && !list.Lineage.DivergesFrom(before.List.Lineage)
+	isSameEpoch := list.Centre == before.List.Centre && !list.Lineage.DivergesFrom(before.List.Lineage)
+	isSameCentre := isSameEpoch || continues(list, before.List.Centre, before.List.Lineage)
 	isBehind := isSameCentre && list.Index < before.DirectivesIndex
 	if (isSameCentre && list.Directives == nil) || (isBehind && opts.Offline && !opts.AllowOlder) {
 		list.Directives = before.List.Directives

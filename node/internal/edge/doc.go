@@ -6,7 +6,7 @@
 //
 //	applier.go       Applier, its options and its result
 //	accept.go        the order of lists, and the holds after a restore and before a mass removal
-//	lineage.go       lists of a centre that has returned to a disk snapshot
+//	lineage.go       lists of a centre that has failed over, or returned to a disk snapshot
 //	directives.go    which directives are in force after a list
 //	ledger.go        which tags and images lists have brought
 //	ledger_store.go  the ledger in the mesh's settings

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // The poller is the live node with the highest term among those that can poll, and then with the lowest ID. A node
@@ -81,6 +82,7 @@ func (s *Site) Run(ctx context.Context) {
 	if s.cfg.URL == "" {
 		return
 	}
+	ctx = metadata.WithAutomatic(ctx) // the centre sends its list again
 	var f *follower
 	stop := func() {}
 	defer func() { stop() }()

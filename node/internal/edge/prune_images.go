@@ -108,7 +108,7 @@ func (a *Applier) mustImageStay(image imageRef) (bool, error) {
 // their grace period and then previous images, but only if that is enough.
 // It never deletes a good image of a listed tag. Blobs that are stored but not linked yet are deleted too.
 func (a *Applier) MakeRoom(ctx context.Context, bytes int64) (isFreed bool, err error) {
-	return a.makeRoom(ctx, bytes, roomOptions{mayDeletePrevious: true})
+	return a.makeRoom(metadata.WithAutomatic(ctx), bytes, roomOptions{mayDeletePrevious: true})
 }
 
 // roomOptions says which images makeRoom may delete.

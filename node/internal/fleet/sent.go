@@ -149,7 +149,7 @@ func (c *Centre) runDispatches(ctx context.Context) {
 }
 
 func (c *Centre) storeDispatches(ctx context.Context, batch []dispatch) error {
-	ctx, cancel := context.WithTimeout(ctx, dispatchTimeout)
+	ctx, cancel := context.WithTimeout(metadata.WithAutomatic(ctx), dispatchTimeout)
 	defer cancel()
 	_, err := c.updateSiteRecords(ctx, "", func(r *records) (changes []metadata.SiteChange, _ error) {
 		staged := map[string]sentLists{}

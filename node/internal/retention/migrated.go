@@ -50,7 +50,7 @@ func (s *Service) DateMigratedTags(ctx context.Context, repo string, copiedBy ti
 		targets[i] = metadata.TagTarget{Repo: repo, Tag: tag.Name, Digest: tag.Digest, Set: set}
 	}
 	for batch := range slices.Chunk(targets, metadata.MaxTagsAtOnce) {
-		if err := s.cfg.Catalog.SetTags(metadata.WithSingleZone(ctx), batch); err != nil {
+		if err := s.cfg.Catalog.SetTags(metadata.WithAutomatic(metadata.WithSingleZone(ctx)), batch); err != nil {
 			return err
 		}
 	}

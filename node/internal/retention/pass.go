@@ -49,6 +49,7 @@ func (s *Service) RunIfDue(ctx context.Context) {
 // ErrConflict if concurrent changes keep it from finishing.
 func (s *Service) runPass(ctx context.Context) error {
 	ctx = metadata.WithSingleZone(metadata.WithActor(ctx, metadata.RetentionActor)) // no client waits for a confirmation
+	ctx = metadata.WithAutomatic(ctx)
 	now, err := s.cfg.Catalog.ConfirmedTime(ctx)
 	if err != nil {
 		return err

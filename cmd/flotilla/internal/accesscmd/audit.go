@@ -105,11 +105,8 @@ func printAuditEntries(out io.Writer, list admin.AuditList) error {
 	var b strings.Builder
 	for _, e := range list.Entries {
 		fmt.Fprintf(&b, "%d  %s  %s\n", e.Number, e.Time.Local().Format(time.DateTime), formatAuditHeading(e))
-		for _, c := range e.Diff {
-			fmt.Fprintf(&b, "    %s\n", formatAuditChange(c))
-		}
-		if e.DiffOmitted > 0 {
-			fmt.Fprintf(&b, "    and %s, which did not fit\n", cli.Pluralize(e.DiffOmitted, "more change"))
+		for _, line := range admin.FormatAuditDiff(e.Diff, e.DiffOmitted) {
+			fmt.Fprintf(&b, "    %s\n", line)
 		}
 	}
 	if len(list.Entries) == 0 {
@@ -136,20 +133,6 @@ func formatAuditHeading(e admin.AuditEntry) string {
 		}
 	}
 	return joinPrintable(words, "  ")
-}
-
-// formatAuditChange returns a line that starts with "+" for an addition, "-" for a removal, and "~" for another change.
-func formatAuditChange(c admin.AuditChange) string {
-	name := joinPrintable([]string{strings.Join(append([]string{c.Key}, c.OtherKeys...), ", "), c.Field}, " ")
-	before := cli.QuoteIfUnprintable(c.Before)
-	after := cli.QuoteIfUnprintable(c.After)
-	switch {
-	case before == "":
-		return "+ " + name + ": " + after
-	case after == "":
-		return "- " + name + ": " + before
-	}
-	return "~ " + name + ": " + before + " -> " + after
 }
 
 // joinPrintable joins the texts that are not empty, and quotes those that a terminal would interpret.

@@ -7,10 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
@@ -126,13 +123,8 @@ func FormatNodeWithZone(n admin.NodeName) string {
 	return n.Name + " (" + n.Zone + ")"
 }
 
-// QuoteIfUnprintable quotes text from a backup if it has characters that a terminal would interpret.
-func QuoteIfUnprintable(text string) string {
-	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		return strconv.Quote(text)
-	}
-	return text
-}
+// QuoteIfUnprintable is admin.QuoteIfUnprintable.
+func QuoteIfUnprintable(text string) string { return admin.QuoteIfUnprintable(text) }
 
 // FormatTimeLeft returns a phrase such as "12s left", and never less than one second.
 func FormatTimeLeft(d time.Duration) string {

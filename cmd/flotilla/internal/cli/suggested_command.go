@@ -3,12 +3,12 @@ package cli
 import (
 	"net/url"
 	"os"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
@@ -57,12 +57,5 @@ func removeAccount(server string) string {
 	return u.String()
 }
 
-var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
-
-// QuoteForShell returns text as one word of a POSIX shell.
-func QuoteForShell(text string) string {
-	if plainShellWord.MatchString(text) {
-		return text
-	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
-}
+// QuoteForShell is admin.QuoteForShell.
+func QuoteForShell(text string) string { return admin.QuoteForShell(text) }

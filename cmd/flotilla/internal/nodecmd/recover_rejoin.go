@@ -15,14 +15,39 @@ import (
 type rejoinResult struct {
 	Mesh  string `json:"mesh"`
 	Epoch string `json:"epoch"` // the one that the node gives up
-	// LostCount is the number of changes that the recovered mesh lacks, and Lost names the first of them.
-	LostCount int      `json:"lostCount"`
-	Lost      []string `json:"lost"`
+	// LostCount is the number of changes that the recovered mesh lacks. Lost has their names, and Changes their details.
+	LostCount int               `json:"lostCount"`
+	Lost      []string          `json:"lost"`
+	Changes   []node.LostChange `json:"changes"`
 	// MayLoseMore says that the logs could not be compared completely.
 	MayLoseMore bool   `json:"mayLoseMore"`
 	Aside       string `json:"aside,omitempty"` // directory to which the metadata was moved
+	// List and Backup are the files that keep the changes once the metadata is set aside.
+	List    string   `json:"list,omitempty"`
+	Backup  string   `json:"backup,omitempty"`
+	Restore []string `json:"restore,omitempty"` // the commands that bring the images back
 
+	report    node.LostReport
 	isRunning bool // the node has been waiting, and needs no start
+}
+
+func newRejoinResult(done node.Rejoined) rejoinResult {
+	report := done.Report
+	result := rejoinResult{
+		Mesh: done.Mesh, Epoch: done.Epoch.String(), Aside: done.Aside,
+		LostCount: done.Lost.Images + done.Lost.Settings, Lost: []string{}, Changes: report.Changes, MayLoseMore: report.IsIncomplete,
+		List: report.File, Backup: report.Backup, Restore: report.Restore,
+		report: report, isRunning: done.IsRunning,
+	}
+	for _, change := range report.Changes {
+		result.Lost = append(result.Lost, change.Name())
+	}
+
+	// A comparison of version 0.10.0 has only names.
+	if len(report.Changes) == 0 {
+		result.Lost = append(result.Lost, done.Lost.Names...)
+	}
+	return result
 }
 
 func runRejoin(c *cobra.Command, options node.Rejoining, asJSON bool) error {
@@ -31,11 +56,7 @@ func runRejoin(c *cobra.Command, options node.Rejoining, asJSON bool) error {
 		return refusal
 	}
 
-	result := rejoinResult{
-		Mesh: done.Mesh, Epoch: done.Epoch.String(), Aside: done.Aside, isRunning: done.IsRunning,
-		LostCount: done.Lost.Images + done.Lost.Settings, Lost: append([]string{}, done.Lost.Names...), MayLoseMore: done.Lost.IsIncomplete,
-	}
-	if err := cli.PrintResult(c, asJSON, result, printRejoin); err != nil {
+	if err := cli.PrintResult(c, asJSON, newRejoinResult(done), printRejoin); err != nil {
 		return err
 	}
 
@@ -53,16 +74,29 @@ func printRejoin(out io.Writer, r rejoinResult) error {
 	case r.LostCount == 0:
 		fmt.Fprintln(out, "lost       nothing")
 	case r.MayLoseMore:
-		fmt.Fprintf(out, "lost       at least %s that the recovered mesh lacks:\n", cli.Pluralize(r.LostCount, "change"))
+		fmt.Fprintf(out, "lost       at least %s that the recovered mesh lacks\n", cli.Pluralize(r.LostCount, "change"))
 	default:
-		fmt.Fprintf(out, "lost       %s that the recovered mesh lacks:\n", cli.Pluralize(r.LostCount, "change"))
+		fmt.Fprintf(out, "lost       %s that the recovered mesh lacks\n", cli.Pluralize(r.LostCount, "change"))
 	}
 
-	for _, name := range r.Lost {
-		fmt.Fprintf(out, "             %s\n", cli.QuoteIfUnprintable(name))
+	if len(r.Changes) == 0 {
+		for _, name := range r.Lost {
+			fmt.Fprintf(out, "             %s\n", cli.QuoteIfUnprintable(name))
+		}
 	}
-	if unnamed := r.LostCount - len(r.Lost); unnamed > 0 {
-		fmt.Fprintf(out, "             and %d more\n", unnamed)
+	if text := r.report.Format(); text != "" {
+		fmt.Fprintln(out, text)
+	}
+
+	state := "written to"
+	if r.Aside == "" {
+		state = "to be written to"
+	}
+	if r.List != "" {
+		fmt.Fprintf(out, "list       %s %s\n", state, r.List)
+	}
+	if r.Backup != "" {
+		fmt.Fprintf(out, "backup     %s %s\n", state, r.Backup)
 	}
 
 	if r.Aside == "" {

@@ -1,0 +1,175 @@
+package metadata
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// Action says what a LoggedChange does.
+type Action string
+
+// The values of Action.
+const (
+	ActionPush       Action = "push"
+	ActionMove       Action = "move"
+	ActionPromote    Action = "promotion"
+	ActionUndelete   Action = "undelete"
+	ActionDelete     Action = "deletion"
+	ActionDeleteBlob Action = "blob deletion"
+	// ActionConfigure changes settings or sites. It also stands for an operation of a newer version.
+	ActionConfigure Action = "change"
+)
+
+// LoggedChange is what a command does to one tag, manifest or blob, or to the settings.
+type LoggedChange struct {
+	Action  Action
+	Time    time.Time // when it was proposed
+	Account string    // "" if it is anonymous or unknown
+
+	// Repo and either Tag or Digest say what has changed, unless Action is ActionConfigure. A tag that is set has both.
+	Repo, Tag, Digest string
+	children          []string // of a pushed index
+
+	// Audit is nil for a change that the audit trail omits.
+	Audit *AuditEntry
+	// Edits have no Before. Their values may contain secrets.
+	Edits []Edit
+}
+
+// listEffects returns what cmd does to images, settings and sites.
+func listEffects(cmd *wire.Command) (effects []LoggedChange) {
+	base := LoggedChange{Action: ActionConfigure, Time: time.Unix(0, cmd.Now).UTC(), Account: cmd.Actor}
+	add := func(action Action, repo, tag, digest string) {
+		effect := base
+		effect.Action = action
+		effect.Repo = repo
+		effect.Tag = tag
+		effect.Digest = digest
+		effects = append(effects, effect)
+	}
+
+	switch op := cmd.Op.(type) {
+	case *wire.Command_Manifest:
+		base.children = op.Manifest.Children
+		for _, tag := range op.Manifest.Tags {
+			add(ActionPush, op.Manifest.Repo, tag, op.Manifest.Digest)
+		}
+		if len(effects) == 0 {
+			add(ActionPush, op.Manifest.Repo, "", op.Manifest.Digest)
+		}
+	case *wire.Command_Tags:
+		for _, target := range op.Tags.Targets {
+			if len(target.Stack) == 0 {
+				add(ActionMove, target.Repo, target.Tag, target.Digest)
+			}
+		}
+	case *wire.Command_Promote:
+		for _, m := range op.Promote.Manifests {
+			for _, tag := range m.Tags {
+				add(ActionPromote, op.Promote.To, tag.Name, m.Digest)
+			}
+		}
+		if len(effects) == 0 {
+			for _, m := range op.Promote.Manifests {
+				add(ActionPromote, op.Promote.To, "", m.Digest)
+			}
+		}
+	case *wire.Command_Undelete:
+		for _, d := range slices.Concat(op.Undelete.Blobs, op.Undelete.Manifests) {
+			add(ActionUndelete, op.Undelete.Repo, "", d)
+		}
+		for _, t := range op.Undelete.Tags {
+			add(ActionUndelete, op.Undelete.Repo, t.Tag, t.Digest)
+		}
+	case *wire.Command_Untag:
+		add(ActionDelete, op.Untag.Repo, op.Untag.Tag, "")
+	case *wire.Command_Unmanifest:
+		add(ActionDelete, op.Unmanifest.Repo, "", op.Unmanifest.Digest)
+	case *wire.Command_Deletion:
+		for _, deletion := range op.Deletion.Repos {
+			for _, t := range deletion.Tags {
+				add(ActionDelete, deletion.Repo, t.Tag, "")
+			}
+			for _, d := range deletion.Manifests {
+				add(ActionDelete, deletion.Repo, "", d)
+			}
+		}
+	case *wire.Command_Unlink:
+		if !op.Unlink.UnlessPermanent { // otherwise it releases a cached copy
+			add(ActionDeleteBlob, op.Unlink.Repo, "", op.Unlink.Digest)
+		}
+
+	// These change no image and no setting. An uploaded blob belongs to no image until its manifest follows.
+	case *wire.Command_Link, *wire.Command_Member, *wire.Command_Standing, *wire.Command_Recover, *wire.Command_AuditOnly,
+		*wire.Command_Expire, *wire.Command_Forget, *wire.Command_Lost, *wire.Command_Amend, *wire.Command_Cursor,
+		*wire.Command_Pulls, *wire.Command_BucketSave, *wire.Command_BucketLoss, *wire.Command_BucketFaults:
+
+	default:
+		return []LoggedChange{addSettings(base, cmd)}
+	}
+	return effects
+}
+
+// addSettings returns change with the audit entry of cmd, and with what cmd writes to settings and sites.
+func addSettings(change LoggedChange, cmd *wire.Command) LoggedChange {
+	if e := cmd.Audit; e != nil {
+		change.Account = e.Account
+		change.Audit = &AuditEntry{Account: e.Account, Operation: e.Operation, Details: e.Details}
+	}
+
+	for _, c := range cmd.GetSettings().GetChanges() {
+		change.Edits = append(change.Edits, Edit{Key: c.Key, After: c.Value})
+	}
+	for _, c := range cmd.GetSites().GetChanges() {
+		change.Edits = append(change.Edits, Edit{Key: c.Key, After: c.Value})
+	}
+	if len(listPolicies(cmd)) > 0 {
+		change.Edits = append(change.Edits, Edit{Key: clusterEditKey})
+	}
+	return change
+}
+
+// keepNewestStates takes changes from the newest to the oldest. It keeps those of settings, and the newest of each tag and
+// digest. It omits a manifest without a tag if a later change sets a tag on it, or on its index.
+func keepNewestStates(changes []LoggedChange) (kept []LoggedChange) {
+	type name struct{ repo, tag, digest string }
+	isSettled := map[name]bool{}
+	deletions := map[name]LoggedChange{} // of manifests
+
+	for _, c := range changes {
+		if c.Action == ActionConfigure {
+			kept = append(kept, c)
+			continue
+		}
+
+		manifest := name{repo: c.Repo, digest: c.Digest}
+		own := manifest
+		if c.Tag != "" {
+			own = name{repo: c.Repo, tag: c.Tag}
+		}
+		for _, child := range c.children {
+			isSettled[name{repo: c.Repo, digest: child}] = true
+		}
+		if c.Action == ActionDelete && c.Tag == "" {
+			deletions[manifest] = c
+		}
+		if isSettled[own] {
+			continue
+		}
+		isSettled[own] = true
+
+		// The tag has gone with its manifest, but may still name an earlier one on the other side.
+		if deletion, isDeleted := deletions[manifest]; isDeleted && c.Tag != "" {
+			deletion.Tag = c.Tag
+			deletion.Digest = ""
+			c = deletion
+		}
+		if c.Digest != "" {
+			isSettled[manifest] = true
+		}
+		kept = append(kept, c)
+	}
+	return kept
+}
