@@ -1,6 +1,8 @@
 package metadata
 
 import (
+	"bytes"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -15,15 +17,14 @@ func TestBackupOfAStoppedNodeHasItsWholeLog(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		_, one, _ := newStoppedMesh(t)
-		countBlobs := func() (count int) {
-			must(t, ReadStoppedBackup(one.dir, one.id, testLog(), func(b *Backup, _ time.Time) error {
-				blobs, err := ReadBackupBlobs(b)
-				count = len(blobs)
+		readBackup := func() (stream []byte) {
+			must(t, ReadStoppedBackup(one.dir, one.id, testLog(), func(b *Backup, _ time.Time) (err error) {
+				stream, err = io.ReadAll(b)
 				return err
 			}))
-			return count
+			return stream
 		}
-		want := countBlobs()
+		want := readBackup()
 
 		dir := filepath.Join(one.dir, "state")
 		must(t, os.RemoveAll(dir))
@@ -31,8 +32,9 @@ func TestBackupOfAStoppedNodeHasItsWholeLog(t *testing.T) {
 		must(t, err)
 		must(t, empty.Close())
 
-		if got := countBlobs(); got != want || want == 0 {
-			t.Errorf("with an empty database, the backup has %d blobs, want the %d of the whole one, and at least one", got, want)
+		got := readBackup()
+		if _, err := state.StreamLevel(bytes.NewReader(got)); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("with an empty database, the backup has %d bytes (%v), want the same %d as with the whole one", len(got), err, len(want))
 		}
 	})
 }

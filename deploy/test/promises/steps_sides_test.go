@@ -5,6 +5,7 @@ package promises
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -61,21 +62,22 @@ func (w *world) prepareSides(ctx context.Context, _ step) error {
 		for _, how := range sideChanges {
 			c, err := w.prepareChange(ctx, how, side)
 			if err != nil {
-				return err
+				return fmt.Errorf("%w: %v", errStuck, err)
 			}
 			c.side = side
 			w.sides.prepared[how+side] = c
 		}
 	}
 
+	// A rule that would remove a tag at once needs a confirmation, so the tags follow it.
 	const document = `{retention: [{repositories: [pos/builds], newest: 1, ignore: [` + admin.IgnorePulls + `]}]}`
 	registry := w.nodeAt("centre").registry
-	return cmp.Or(
-		registry.push(ctx, "pos/builds", "expired", buildImage("plain-expired")),
-		registry.push(ctx, "pos/builds", "newest", buildImage("plain-newest")),
-		errorOf(w.operator().ApplyDocument(ctx, []byte(document), client.ApplyOptions{})),
-		registry.push(ctx, "pos/till", "stable", first),
-		w.addPin(ctx, step{repo: "pos/till", tag: "stable", at: "shop"}),
+	return require(ctx,
+		func() error { return errorOf(w.operator().ApplyDocument(ctx, []byte(document), client.ApplyOptions{})) },
+		func() error { return registry.push(ctx, "pos/builds", "expired", buildImage("plain-expired")) },
+		func() error { return registry.push(ctx, "pos/builds", "newest", buildImage("plain-newest")) },
+		func() error { return registry.push(ctx, "pos/till", "stable", first) },
+		func() error { return w.addPin(ctx, step{repo: "pos/till", tag: "stable", at: "shop"}) },
 	)
 }
 
@@ -291,9 +293,9 @@ func (w *world) contactSide(ctx context.Context, _ step) error {
 	case err != nil:
 		return fmt.Errorf("%w: %v", errStuck, err)
 	case wasHeld && !mayBeHeld:
-		return &violation{claimReturned, fmt.Errorf("the shop is held, although the centre has lost nothing that it knows")}
+		return &violation{claimReturned, errors.New("the shop is held, although the centre has lost nothing that it knows")}
 	case hasLostRelease && !wasHeld:
-		return &violation{claimSnapshot, fmt.Errorf("the shop has given up a release that the failover has lost")}
+		return &violation{claimSnapshot, errors.New("the shop has given up a release that the failover has lost")}
 	}
 	w.sides.shopHas = release
 	w.sides.hasShopAskedOldSide = w.sides.side == oldSide

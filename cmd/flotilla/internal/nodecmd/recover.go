@@ -38,7 +38,8 @@ nodes, starting with the one that has the most recent log.
 The mesh continues with the metadata of the first node, so changes that this node
 had not received are lost. Members that are not in --voters are removed. To bring one back,
 run this command there with --rejoin in place of --voters, and start the node. That sets
-its metadata aside, and keeps its blobs, which may be the only copy of an image.
+its metadata aside, and keeps its blobs, which may be the only copy of an image. It lists the
+changes that the mesh lacks, and keeps that list and a backup beside the old metadata.
 
 A node that has newer changes than the first rejoins only after --accept-loss, and says how to
 keep them. With --managed, it keeps running meanwhile: use --rejoin there without stopping it.
