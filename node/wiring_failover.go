@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/lost"
 	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -63,7 +64,7 @@ func (n *Node) openSplit() *split.Service {
 		ID:       n.id(),
 		Name:     n.cfg.Name,
 		Dir:      n.dataDir,
-		Catalog:  n.catalog,
+		Catalog:  lost.Catalog{Catalog: n.catalog},
 		Caller:   n.prober,
 		Contacts: &n.oldSide,
 		ProbeAddress: func(ctx context.Context, removed failover.Node) {

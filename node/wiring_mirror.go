@@ -106,15 +106,16 @@ func (n *Node) openMirror() *mirror.Mirror {
 }
 
 // mirrorCatalog exempts the mirror's writes from the wait for a second zone. Upstreams can supply
-// these images again, and their pulls must go on while other zones are down.
+// these images again, and their pulls must go on while other zones are down. For the same reason, a
+// recovery that drops them has lost nothing.
 type mirrorCatalog struct{ *metadata.Catalog }
 
 func (c mirrorCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
-	return c.Catalog.PutManifest(metadata.WithSingleZone(ctx), p)
+	return c.Catalog.PutManifest(metadata.WithAutomatic(metadata.WithSingleZone(ctx)), p)
 }
 
 func (c mirrorCatalog) DeleteTag(ctx context.Context, repo, tag string) (everywhere bool, err error) {
-	return c.Catalog.DeleteTag(metadata.WithSingleZone(ctx), repo, tag)
+	return c.Catalog.DeleteTag(metadata.WithAutomatic(metadata.WithSingleZone(ctx)), repo, tag)
 }
 
 // Upstreams implements api.UpstreamKeeper. It replaces the coordinators' IDs by names.

@@ -54,6 +54,7 @@
 //	syncs.go      scheduled copies from upstreams
 //	webhooks.go   webhooks and their progress
 //	edits.go      changes of single fields of upstreams, syncs, webhooks, pins and teams
+//	quote.go      quoting text for a shell or a terminal
 //	text.go       shortening the texts of a response
 //
 // A time.Duration is encoded as a number of nanoseconds. Released JSON field names

@@ -146,7 +146,7 @@ func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hol
 		return ""
 	case isDiverged(list):
 		return holdCentre
-	case list.Centre != s.Centre && !isResumed && l.wouldChangeTags(opts.Scope, list):
+	case list.Centre != s.Centre && !isResumed && !continues(list, s.Centre, s.Lineage) && l.wouldChangeTags(opts.Scope, list):
 		return holdCentre
 	case !isResumed && l.wouldMoveTagOfOtherCentre(opts.Scope, list):
 		return holdCentre

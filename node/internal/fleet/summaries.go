@@ -110,7 +110,7 @@ func newSummaryChange(s *site, summary observation, now time.Time) metadata.Site
 
 func (c *Centre) commitSummaries(ctx context.Context, changes []metadata.SiteChange, err error) int {
 	if err == nil && len(changes) > 0 {
-		_, err = c.cfg.Catalog.ChangeSites(ctx, "", changes...)
+		_, err = c.cfg.Catalog.ChangeSites(metadata.WithAutomatic(ctx), "", changes...)
 	}
 	if err != nil {
 		c.cfg.Log.Debug("could not store the summaries of sites", "error", err)
