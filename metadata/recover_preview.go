@@ -56,7 +56,7 @@ func (r *recovery) preview() (out Recovered, err error) {
 		}
 	}
 	if r.cfg.Since != nil {
-		out.Changes = changeLog{r.logs, metas, out.LastCommand, r.state.Level()}.readChanges(*r.cfg.Since)
+		out.Changes = changeLog{r.logs, metas, out.LastCommand}.readChanges(*r.cfg.Since)
 		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil
 	}
 	if r.damagedLog != nil {

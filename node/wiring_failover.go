@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/lost"
 	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -83,7 +84,7 @@ func (n *Node) openSplit() *split.Service {
 	return &split.Service{
 		Name:     n.cfg.Name,
 		Dir:      n.dataDir,
-		Catalog:  n.catalog,
+		Catalog:  lost.Catalog{Catalog: n.catalog},
 		Caller:   n.prober,
 		Settings: api.Settings(n.catalog),
 		ProbeAddress: func(ctx context.Context, removed admin.RemovedNode) {

@@ -32,8 +32,9 @@ func (f *Dir) fencedError(epoch string) error {
 	advice := "to give up any newer changes, run " + rejoin + " --accept-loss"
 	if c := f.readComparison(); c != nil && c.Own.Epoch == f.CurrentState().Epoch {
 		verdict = ErrRejoinNeeded
+		c.Behind.Revocations = 0 // those are in force
 		lacks = fmt.Sprintf("the recovered mesh lacks %s of this node, and this node lacks %s of that mesh", nameChanges(c.Ahead), nameChanges(c.Behind))
-		advice = "repeat this node's changes there, and run " + rejoin + " --accept-loss"
+		advice = "repeat this node's changes there, which flotilla recover --rejoin lists in full, and run " + rejoin + " --accept-loss"
 		if c.Ahead.IsEmpty() {
 			advice = "run " + rejoin
 		}
