@@ -3,6 +3,7 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -329,7 +330,24 @@ func (c *confirmation) shortfallError(holders []ring.Node) error {
 		return oci.ErrUnavailable.Because("the blob must be durable in two zones, but no node in another zone has stored it. " +
 			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone, unless that zone has taken over")
 	}
-	return oci.ErrUnavailable.Because("only %d of %d required copies were written: "+
+
+	err := oci.ErrUnavailable.Because("only %d of %d required copies were written: "+
 		"start the nodes that flotilla status shows as down, free space on full ones, or remove those that are lost",
 		written, c.quorum.Copies)
+	if written > 0 && !slices.ContainsFunc(c.candidates, func(n ring.Node) bool { return !n.Leaves }) {
+		return err.Wrap(errOthersDown)
+	}
+	return err
+}
+
+// errOthersDown is the cause of a missed write quorum if this node has its copy, and no other is up to store one.
+var errOthersDown = errors.New("no other node is up")
+
+// IgnoreDownNodes returns the result of Put, Renew or Adopt, or nil if only nodes that are down lack their copies. The
+// repair adds those. It is for blobs that still exist at their source, such as a centre or a bundle, and never for a push.
+func IgnoreDownNodes(err error) error {
+	if errors.Is(err, errOthersDown) {
+		return nil
+	}
+	return err
 }

@@ -31,6 +31,9 @@ type Settings struct {
 	Resume Resume        `json:"resume,omitzero"`
 }
 
+// BulkBudget returns the part of the budget that any download may use. The last tenth is for those that fit into it.
+func (s Settings) BulkBudget() int64 { return s.Budget - s.Budget/10 }
+
 // Resume identifies the state that `flotilla edge resume` last released from a hold; see List.IsCentreResumed and
 // List.IsContentResumed.
 type Resume struct {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -132,7 +133,7 @@ func (c MeshCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor)
 	if size != b.Size {
 		return oci.ErrSizeInvalid.Because("the blob %s has %d bytes, but its manifest says %d", b.Digest, size, b.Size)
 	}
-	adopt := func() error { return c.m.blobs.Adopt(ctx, b.Digest) }
+	adopt := func() error { return mesh.IgnoreDownNodes(c.m.blobs.Adopt(ctx, b.Digest)) }
 	return metadata.StoreAndCommit(c.m.Catalog.LogTime, adopt, adopt, func(placed time.Time) error {
 		return c.m.unguarded.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
 	})

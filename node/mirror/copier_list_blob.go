@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
@@ -100,7 +101,7 @@ func (c *ListCopier) copyBlob(ctx context.Context, repo string, b oci.Descriptor
 		if err := j.wait(ctx); err != nil {
 			return err
 		}
-		return m.blobs.Adopt(ctx, b.Digest)
+		return mesh.IgnoreDownNodes(m.blobs.Adopt(ctx, b.Digest))
 	})
 	if errors.Is(err, oci.ErrBlobUnknown) {
 		return oci.ErrBlobUnknown.Because("%s does not have the blob %s", u.Host, b.Digest)

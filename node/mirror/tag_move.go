@@ -56,8 +56,8 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 		return err
 	case current != from || o.m.chooseImage(tag, put.Manifest.Digest) != put.Manifest.Digest:
 		return errOvertaken
-	case current != "" && o.m.isListed(o.u, tag):
-		return oci.ErrDenied.Because("%s:%s is pinned for this site, so only its centre can move it", tag.repo, tag.name)
+	case o.m.isListed(o.u, tag):
+		return oci.ErrDenied.Because("%s:%s is pinned for this site, so only its centre can set it", tag.repo, tag.name)
 	}
 	if err := o.m.checkUnblocked(tag.repo, put.Manifest.Digest); err != nil {
 		return err
@@ -98,6 +98,9 @@ func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, fr
 		}
 		return o.storeOrKeepInMemory(ctx, q.Repo, parsed, body)
 	}
+	if from == "" && o.m.isListed(o.u, tag) {
+		return fetched, lagUntilListed, storeUntagged()
+	}
 	if rule == nil && from != "" && o.m.isOnlyCached(tag) {
 		if err := storeUntagged(); err != nil {
 			return fetched, lagNone, err
@@ -125,6 +128,7 @@ const (
 	lagUntilCopied        // the tag is synced or pinned
 	lagUntilPulled        // the tag is only cached; see tag_cached.go
 	lagUntilQuorum        // the mesh cannot write; see passthrough.go
+	lagUntilListed        // the site's list sets the tag, once the image and its group are complete
 )
 
 // copyRuleForMove returns which platforms must be copied before tag may move away from its old image (from).

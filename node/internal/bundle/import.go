@@ -62,7 +62,12 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	if err != nil {
 		return result, err
 	}
-	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder, Scope: listScopeKey(b.Scope)}}
+	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder}}
+	if b.Scope.Site == "" { // a bundle for a site continues the series that the site polls
+		if run.opts.Scope, err = s.cfg.Applier.FindScope(joinPatterns(b.Scope), b.List); err != nil {
+			return result, err
+		}
+	}
 	run.opts.IsCaughtUp = true // each call of Apply follows findAllowedPatterns or storeContent
 	preview, err := run.prepare(ctx)
 	if err != nil {
@@ -164,13 +169,9 @@ func (r *importRun) checkAndRecordImages(ctx context.Context, preview edge.Apply
 	return r.cfg.Applier.RecordImport(ctx, r.images)
 }
 
-// listScopeKey returns the key of the series of image lists that a bundle belongs to. A bundle for a site
-// gets "", the series that the site polls. A bundle for patterns gets a key built from them, so that it
-// removes only tags that the same patterns have imported.
-func listScopeKey(scope format.Scope) string {
-	if scope.Site != "" {
-		return ""
-	}
+// joinPatterns returns a text that is equal for bundles of the same patterns. Such a bundle removes only tags that the
+// same patterns have imported from the same sender.
+func joinPatterns(scope format.Scope) string {
 	join := func(patterns []string) string {
 		return strings.Join(slices.Compact(slices.Sorted(slices.Values(patterns))), ",")
 	}

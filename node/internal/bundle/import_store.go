@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -218,7 +219,7 @@ func (b blobImport) read(ctx context.Context, archive format.Archive) error {
 func (b blobImport) start(blob format.File, content io.Reader) error {
 	err := b.storing.Store(content, blob.Size, func(ctx context.Context, content io.Reader) error {
 		placed := b.cfg.Catalog.LogTime()
-		if err := b.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content); err != nil {
+		if err := b.putBlob(ctx, blob, content); err != nil {
 			return annotateBlobError(blob, err)
 		}
 
@@ -239,8 +240,17 @@ func (r *importRun) linkBlob(ctx context.Context, budget bulk.Budget, blob forma
 		return err
 	}
 
-	renew := func() error { return r.cfg.Blobs.Renew(ctx, blob.Digest) }
+	renew := func() error { return r.renewBlob(ctx, blob) }
 	return metadata.StoreAndCommit(r.cfg.Catalog.LogTime, renew, renew, link)
+}
+
+// putBlob stores a blob on the nodes that are up. Unlike a pushed blob, it is still in the bundle.
+func (r *importRun) putBlob(ctx context.Context, blob format.File, content io.Reader) error {
+	return mesh.IgnoreDownNodes(r.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content))
+}
+
+func (r *importRun) renewBlob(ctx context.Context, blob format.File) error {
+	return mesh.IgnoreDownNodes(r.cfg.Blobs.Renew(ctx, blob.Digest))
 }
 
 func annotateBlobError(blob format.File, err error) error {
@@ -252,8 +262,8 @@ func annotateBlobError(blob format.File, err error) error {
 
 // storeAndCommit stores a blob on its owners, and then calls commit to write the metadata that refers to it.
 func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, content io.Reader, commit func(placed time.Time) error) error {
-	store := func() error { return r.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content) }
-	renew := func() error { return r.cfg.Blobs.Renew(ctx, blob.Digest) }
+	store := func() error { return r.putBlob(ctx, blob, content) }
+	renew := func() error { return r.renewBlob(ctx, blob) }
 	return metadata.StoreAndCommit(r.cfg.Catalog.LogTime, store, renew, commit)
 }
 

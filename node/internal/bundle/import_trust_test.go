@@ -82,12 +82,12 @@ func (m *testMesh) importIdentity(centre *testMesh, request admin.BundleRequest,
 
 func TestBundlesReplaceEachOtherOnlyForTheSamePatterns(t *testing.T) {
 	t.Parallel()
-	key := listScopeKey(format.Scope{Repos: []string{"a", "b"}})
+	key := joinPatterns(format.Scope{Repos: []string{"a", "b"}})
 	for _, row := range []struct {
 		repos, tags string
 		isSame      bool
 	}{{"b a b", "*", true}, {"a", "", false}, {"ab", "", false}, {"a b", "v1", false}} {
-		if got := listScopeKey(format.Scope{Repos: strings.Fields(row.repos), Tags: strings.Fields(row.tags)}); (got == key) != row.isSame {
+		if got := joinPatterns(format.Scope{Repos: strings.Fields(row.repos), Tags: strings.Fields(row.tags)}); (got == key) != row.isSame {
 			t.Errorf("%+v: %q beside %q", row, got, key)
 		}
 	}

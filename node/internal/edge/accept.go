@@ -63,6 +63,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 	if err := l.recordSwitchedTags(readTag, now); err != nil {
 		return false, err
 	}
+	l.releaseOtherSendersTags(opts.Scope, list)
 	s.List, s.Hold, s.IsPolled = list, l.decideHold(s, list, opts), !opts.Offline
 	s.RecalledGroups = nil
 	if s.Hold != holdCentre && (opts.AllowOlder || !s.isFromReplacedCentre(list, opts)) {
@@ -77,6 +78,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 			s.Base = append(s.Base, imageRef{image.Repo, image.Digest})
 		}
 	}
+	l.takeTagsFromOtherSenders(opts)
 	l.noteWithdrawals(opts.Scope)
 	l.noteDeletedImages(s)
 	allowed, _ := l.splitAllowedAndHeld(opts)
@@ -148,7 +150,7 @@ func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hol
 		return holdCentre
 	case list.Centre != s.Centre && !isResumed && l.wouldChangeTags(opts.Scope, list):
 		return holdCentre
-	case !isResumed && l.wouldMoveTagOfOtherCentre(opts.Scope, list):
+	case !isResumed && l.wouldMoveTagOfOtherCentre(list, opts):
 		return holdCentre
 	case dropsMostTags(s.Baseline, countTags(list)) && !list.IsContentResumed():
 		return holdRemoval
@@ -169,10 +171,14 @@ func (l *ledger) wouldChangeTags(scopeName string, list sitelist.List) bool {
 
 // wouldMoveTagOfOtherCentre reports whether list moves a tag that another scope received from a different
 // centre. The list indexes of two centres cannot be compared to tell which image is newer.
-func (l *ledger) wouldMoveTagOfOtherCentre(scopeName string, list sitelist.List) bool {
+func (l *ledger) wouldMoveTagOfOtherCentre(list sitelist.List, opts ApplyOptions) bool {
 	return slices.ContainsFunc(list.Images, func(image sitelist.Image) bool {
 		t := l.Tags[image.Name().String()]
-		return l.wouldMove(image) && t.Scope != scopeName && !sharesLog(list, l.Scopes[t.Scope].Centre, l.Scopes[t.Scope].Lineage)
+		if !l.wouldMove(image) || t.Scope == opts.Scope {
+			return false
+		}
+		other := l.Scopes[t.Scope]
+		return !sharesLog(list, other.Centre, other.Lineage) && !l.isOutrankedByCentre(other, list, opts)
 	})
 }
 

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -49,12 +51,20 @@ type conditions struct {
 	hold      hold
 	losses    int
 	blockedBy error
-	rate      int64
-	isScarce  bool // the link has a rate or a budget
+	// bulkBlockedBy is why only the groups that fit into the rest of the budget may be copied. It is nil if blockedBy is not.
+	bulkBlockedBy error
+	rate          int64
+	isScarce      bool // the link has a rate or a budget
 
 	grace       time.Duration
 	withdrawals int
 	directives  string
+}
+
+// hasSameLimits reports whether the copier that was opened under c may go on under next.
+func (c conditions) hasSameLimits(next conditions) bool {
+	isOpen := c.blockedBy == nil && next.blockedBy == nil
+	return isOpen && c.bulkBlockedBy == next.bulkBlockedBy && c.rate == next.rate && c.isScarce == next.isScarce
 }
 
 // mayAskCentre reports whether a pass may send requests, if only for the groups that are exempt from the limits.
@@ -119,8 +129,27 @@ func (c *copyLoop) readConditions() conditions {
 		c.schedule = newSchedule(limits, c.as.name)
 	}
 	c.mu.Unlock()
-	return conditions{stored.List.Hash, stored.Hold, stored.Losses, c.checkMayCopy(), limits.Rate, isMetered(limits), gracePeriod(stored.List), stored.Withdrawals, stored.List.Directed().Hash}
+
+	next := conditions{
+		hash: stored.List.Hash, hold: stored.Hold, losses: stored.Losses,
+		blockedBy: c.checkMayCopy(), rate: limits.Rate, isScarce: isMetered(limits),
+		grace: gracePeriod(stored.List), withdrawals: stored.Withdrawals, directives: stored.List.Directed().Hash,
+	}
+	if next.blockedBy == nil {
+		next.bulkBlockedBy = c.checkMayCopyBulk()
+	}
+	return next
 }
+
+// readSchedule returns the schedule of the stored list.
+func (f *follower) readSchedule() schedule {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.schedule
+}
+
+// checkMayCopyBulk returns an error if only the reserve of the budget is left.
+func (f *follower) checkMayCopyBulk() error { return f.readSchedule().checkBulkOpen(f.usedToday()) }
 
 // checkMayCopy returns why the site must not download now, or nil. It waits for the first contact,
 // because the stored list may be outdated and this machine's clock wrong.
@@ -159,19 +188,19 @@ func (s *Site) BackgroundLimits() (rate int64, err error) {
 	if f == nil {
 		return 0, errNotPoller
 	}
-	return limits.Rate, f.checkMayCopy()
+	return limits.Rate, cmp.Or(f.checkMayCopy(), f.checkMayCopyBulk())
 }
 
 // budgetLeft implements mirror.ListLimits.BudgetLeft.
 func (f *follower) budgetLeft() int64 {
-	f.mu.Lock()
-	budget := f.schedule.Budget
-	f.mu.Unlock()
-
-	if budget == 0 {
+	schedule, used := f.readSchedule(), f.usedToday()
+	switch {
+	case schedule.Budget == 0:
 		return math.MaxInt64
+	case used < schedule.BulkBudget():
+		return schedule.BulkBudget() - used
 	}
-	return budget - f.usedToday()
+	return schedule.Budget - used
 }
 
 // usedToday returns the bytes that count against today's budget.
@@ -227,7 +256,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	if !isRetry {
 		c.retries = retryDelays{}
 	}
-	if next.blockedBy != nil || c.conditions.blockedBy != nil || next.rate != c.conditions.rate || next.isScarce != c.conditions.isScarce {
+	if !c.conditions.hasSameLimits(next) {
 		c.closeCopier()
 		c.saveUsage(ctx)
 	}
@@ -240,6 +269,9 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	from.copier = c.copier
 	from.centre = c.copier
 	from.keepPartials = c.cfg.KeepPartials
+	if next.bulkBlockedBy != nil && from.blockedBy == nil {
+		from.reserve = newBudgetReserve(c.budgetLeft(), c.measurePartials(), next.bulkBlockedBy)
+	}
 	p, err := c.cfg.Applier.newPass(ctx, ApplyOptions{}, from)
 	c.mu.Lock()
 	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
@@ -254,6 +286,14 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 		}
 		c.done <- err
 	}()
+}
+
+// measurePartials returns the bytes that have arrived of unfinished downloads.
+func (c *copyLoop) measurePartials() map[digest.Digest]int64 {
+	if c.cfg.PartialSizes == nil {
+		return nil
+	}
+	return c.cfg.PartialSizes()
 }
 
 // interruptPass cancels the running pass, and waits for it.
@@ -281,10 +321,14 @@ func (c *copyLoop) interruptPass() {
 // uses it only for exempt groups.
 func (c *copyLoop) openCopier(under conditions) (err error) {
 	allow := func() error {
-		if err := c.checkMayCopy(); under.blockedBy == nil || !isLimit(err) {
-			return err
+		err := c.checkMayCopy()
+		switch {
+		case under.blockedBy != nil && (err == nil || isLimit(err)):
+			return nil
+		case err == nil && under.bulkBlockedBy == nil: // the next pass continues the downloads that fit
+			return c.checkMayCopyBulk()
 		}
-		return nil
+		return err
 	}
 	c.copier, err = c.cfg.NewCopier(mirror.ListLimits{
 		Rate: under.rate, Allow: allow, PrefersDeltas: under.isScarce, Borrowed: c.centre.connections,

@@ -1,10 +1,6 @@
 package edge
 
-import (
-	"context"
-
-	"github.com/opencontainers/go-digest"
-)
+import "context"
 
 // Earlier images, and then the parts of the list itself, are the last to give way on a full disk. Package disk has the order,
 // and frees all else by itself.
@@ -13,11 +9,7 @@ import (
 // reports whether to try again at once. If not, the group waits until there is room, because each retry
 // would waste bytes on the link.
 func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
-	var arrived map[digest.Digest]int64
-	if c.cfg.PartialSizes != nil {
-		arrived = c.cfg.PartialSizes()
-	}
-	bytes, isFound := p.smallestUnfitGroup(arrived)
+	bytes, isFound := p.smallestUnfitGroup(c.measurePartials())
 	if !isFound {
 		return false
 	}

@@ -33,6 +33,7 @@ type source struct {
 	// and isUnlimited.
 	blockedBy error
 	now       func() time.Time
+	reserve   *budgetReserve // nil unless only the last part of the budget is left
 	// isClockUnknown keeps images from expiring by a clock that may be years off.
 	isClockUnknown bool
 	// isFrozen keeps tags from being switched or removed either, for the reason in blockedBy.
@@ -77,6 +78,9 @@ type entry struct {
 	counts      copyCounts
 	err         error
 	deferredBy  error // the limit for which large attachments wait; see omitDeferred
+	// postponedBy is why this entry may download nothing although others may; see pass_reserve.go.
+	postponedBy error
+	hollow      digest.Digest // see findHollowImage
 	isCopied    bool
 	isDone      bool // the tag names the image, which is complete
 }
@@ -94,6 +98,7 @@ type group struct {
 
 	checkExempt sync.Once
 	isExempt    bool // see decideExemption
+	checkFit    sync.Once
 }
 
 // newPass prepares a pass for the stored list of opts.Scope, which must exist.
@@ -193,7 +198,13 @@ func (p *pass) startEntries(ctx context.Context, queue *imageQueue, entries []*e
 			return
 		}
 		queue.start(func(turn *imageTurn) {
+			if t := p.ledger.Tags[e.Name().String()]; t == nil || !t.Current.wasCompleteFor(e.Image) {
+				p.noteIfHollow(ctx, e)
+			}
 			err := p.copyEntry(ctx, e, turn)
+			if err != nil || e.hollow != "" {
+				p.noteIfHollow(ctx, e)
+			}
 			if isLast := p.finishCopy(e, err); isLast {
 				p.finishGroup(e.group, p.switchGroup(ctx, e.group))
 			}
@@ -434,6 +445,7 @@ func (p *pass) snapshot() ApplyResult {
 		maps.Copy(missing, e.missing)
 		tag := e.describeWhyIncomplete()
 		tag.isRecall = e.isRecall()
+		tag.hollow = e.hollow
 		result.Incomplete = append(result.Incomplete, tag)
 	}
 	result.MissingBlobs = slices.SortedFunc(maps.Values(missing), func(a, b oci.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })

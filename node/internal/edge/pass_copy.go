@@ -40,6 +40,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 		return err
 	}
 	p.decideExemption(ctx, e.group)
+	p.decideFit(ctx, e.group)
 	c := &entryCopy{pass: p, entry: e, turn: turn, isIntact: isIntact}
 	c.ignoresLimits = p.isUnlimited(ctx, e)
 	manifests, err := c.startImageCopy(ctx, e.Image)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -59,10 +58,7 @@ func (c *entryCopy) startServedImageRepair(ctx context.Context) error {
 	if c.opts.Offline || t == nil || t.Current.Copied == "" || !errors.Is(c.applier.checkPause(c.list, c.entry.Image), errStaged) {
 		return nil
 	}
-	served := sitelist.Image{Repo: c.entry.Repo, Digest: t.Current.Digest}
-	if _, platforms, _ := strings.Cut(t.Current.Copied, "/"); platforms != "" { // see describeParts
-		served.Platforms = strings.Split(platforms, ",")
-	}
+	served := sitelist.Image{Repo: c.entry.Repo, Digest: t.Current.Digest, Platforms: t.Current.listPlatforms()}
 	if c.applier.isStored(ctx, served) || c.applier.checkBlocks(ctx, served) != nil {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -49,7 +50,10 @@ func (c *entryCopy) checkUnblocked() error {
 	if c.entry.group.isExempt {
 		return nil
 	}
-	return c.blockedBy
+	if isLimit(c.blockedBy) { // the entry's own reason outlasts the site's
+		return cmp.Or(c.entry.postponedBy, c.blockedBy)
+	}
+	return cmp.Or(c.blockedBy, c.entry.postponedBy)
 }
 
 // isStored reports whether the image can be pulled from the mesh, whatever is attached to it.

@@ -85,3 +85,12 @@ func (s schedule) checkOpen(now time.Time, usedToday int64) error {
 	}
 	return nil
 }
+
+// checkBulkOpen returns a waitError if, with used bytes spent, only the reserve of the budget is left; see budgetReserve.
+func (s schedule) checkBulkOpen(used int64) error {
+	if s.Budget == 0 || used < s.BulkBudget() {
+		return nil
+	}
+	message := "the download does not fit into the rest of today's budget, which is kept for smaller ones; it is renewed at midnight (%s)"
+	return waitError{sitelist.ReasonBudget, fmt.Sprintf(message, s.location)}
+}
