@@ -2,8 +2,10 @@ package api
 
 import (
 	"context"
+	"log/slog"
 	"net/http"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -22,6 +24,34 @@ func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {
 		status.Access = s.Admin.Site.CheckCentreAccess(r.Context(), repo)
 	}
 	return writeJSON(w, http.StatusOK, status)
+}
+
+// getEdgeLink handles GET /flotilla/v1/edge/link.
+func (s *server) getEdgeLink(w http.ResponseWriter, r *http.Request) error {
+	link, err := s.Admin.Site.ReadLink(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, link)
+}
+
+// setEdgeLink handles PUT /flotilla/v1/edge/link.
+func (s *server) setEdgeLink(w http.ResponseWriter, r *http.Request) error {
+	var change admin.EdgeLinkChange
+	if err := decodeJSONBody(r, &change); err != nil {
+		return err
+	}
+	state := requestStateFrom(r)
+	link, isRepeated, err := s.Admin.Site.SetLink(r.Context(), state.accountName, change)
+	if err != nil {
+		return err
+	}
+
+	state.auditAttrs = append(state.auditAttrs, slog.Bool("unmetered", link.Unmetered))
+	if isRepeated {
+		state.action = "" // a timer repeats the request each minute, which would drown the audit log
+	}
+	return writeJSON(w, http.StatusOK, link)
 }
 
 // addSiteState adds to the home page whether the mesh is a site, which every client may know, as with /readyz. The

@@ -84,7 +84,7 @@ func (c Config) seedSettingFilter() func(key string, hasImages bool) bool {
 	if c.EdgeOf == "" {
 		return nil
 	}
-	ofUse := []string{"synced/", "retention-progress/", "edge-usage/", "edge-cost/", "account-use/", "running/", "running-days/"}
+	ofUse := []string{"synced/", "retention-progress/", "edge-usage/", "edge-link/", "edge-cost/", "account-use/", "running/", "running-days/"}
 	ofImages := []string{"~", "edge-ledger/", "followed/"}
 	return func(key string, hasImages bool) bool {
 		isPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }

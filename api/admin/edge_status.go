@@ -13,7 +13,7 @@ const (
 	EdgeRevoked      = "revoked"      // the centre refuses the site
 	EdgeDisconnected = "disconnected" // the centre does not answer, or no node polls it
 	EdgeHeld         = "held"         // the list waits for flotilla edge resume
-	EdgeWaiting      = "waiting"      // for the window, or for tomorrow's budget
+	EdgeWaiting      = "waiting"      // for the window, the next budget or an unmetered link
 	EdgeFailing      = "failing"      // an image cannot be copied, or the list cannot be used
 	EdgeStaged       = "staged"       // the site is paused, and has copied all that it will switch to
 	EdgeCopying      = "copying"
@@ -42,6 +42,8 @@ type EdgeStatus struct {
 	LastContact time.Time     `json:"lastContact,omitzero"` // by the centre's clock; zero if the poller has had none
 	Wait        time.Duration `json:"wait,omitempty"`       // of a long poll
 	ClockAhead  time.Duration `json:"clockAhead,omitempty"` // of the poller, compared with the centre
+	// Link is the poller's view.
+	Link EdgeLink `json:"link,omitzero"`
 
 	Tags           int               `json:"tags"` // on the list
 	PreviousImages int               `json:"previousImages"`
@@ -52,6 +54,24 @@ type EdgeStatus struct {
 	WithoutImage TagsWithoutImage `json:"withoutImage,omitzero"` // it can be set in any state
 	// Access is set only if the request names a repository that the site would fetch from its centre.
 	Access *CentreAccess `json:"access,omitempty"`
+}
+
+// Limits of EdgeLinkChange.For.
+const (
+	MinLinkLease = 10 * time.Second
+	MaxLinkLease = 24 * time.Hour
+)
+
+// EdgeLink is the response of GET and PUT /flotilla/v1/edge/link: what a site was told about its link to the centre.
+type EdgeLink struct {
+	Unmetered bool          `json:"unmetered"`
+	Remaining time.Duration `json:"remaining,omitempty"` // until the link counts as metered again
+}
+
+// EdgeLinkChange is the body of PUT /flotilla/v1/edge/link.
+type EdgeLinkChange struct {
+	Unmetered bool          `json:"unmetered"`
+	For       time.Duration `json:"for,omitempty"` // required if Unmetered is set, and zero otherwise
 }
 
 // CentreAccess is the centre's answer to whether a site may pull from a repository.

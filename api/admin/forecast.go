@@ -22,6 +22,8 @@ type Forecast struct {
 	Sites  int             `json:"sites"` // that will get at least one of the images
 	Size   int64           `json:"size"`  // of the blobs that these sites lack, summed over them
 	Bytes  int64           `json:"bytes"` // that will cross their links
+	// WaitingBytes is the part of Bytes that waits for an unmetered link. ForecastLimits leaves it out.
+	WaitingBytes int64 `json:"waitingBytes,omitempty"`
 	ForecastLimits
 	// Groups has the 50 groups that take the most bytes, and OmittedGroups counts the others.
 	Groups        []ForecastGroup `json:"groups"`
@@ -51,6 +53,8 @@ type ForecastGroup struct {
 	Platforms []string `json:"platforms,omitempty"` // empty means all
 	Size      int64    `json:"size"`                // of the blobs that each site lacks
 	Bytes     int64    `json:"bytes"`               // that will cross the link of each site
+	// WaitingBytes is like Forecast.WaitingBytes, for each site.
+	WaitingBytes int64 `json:"waitingBytes,omitempty"`
 	ForecastLimits
 }
 
@@ -59,7 +63,10 @@ type ForecastLimits struct {
 	// BudgetPercent is the largest share of a daily budget that a site will use. It is 0 if no site has a budget.
 	BudgetPercent float64 `json:"budgetPercent,omitempty"`
 	OverBudget    int     `json:"overBudget,omitempty"` // sites for which the rest of today's budget is too small
-	// Days is the most days on which a site will download, if a budget, or a rate and a window, make that more than one.
+	// MonthlyBudgetPercent and OverMonthlyBudget are the same for the sites that have a monthly budget.
+	MonthlyBudgetPercent float64 `json:"monthlyBudgetPercent,omitempty"`
+	OverMonthlyBudget    int     `json:"overMonthlyBudget,omitempty"`
+	// Days is the most days on which a site will download, if a daily budget, or a rate and a window, make that more than one.
 	Days int `json:"days,omitempty"`
 	// Duration is the longest time for which a site will download at its rate. It is 0 if no site has a rate.
 	Duration time.Duration `json:"duration,omitempty"`

@@ -50,6 +50,8 @@ type List struct {
 	// Images is sorted by repository and tag. A difference has only the new and changed ones.
 	Images  []Image `json:"images"`
 	Removed []Name  `json:"removed,omitempty"` // only in a difference
+	// Waits is sorted by repository. It is whole also in a difference; see HashLinkRules.
+	Waits []UnmeteredWait `json:"waits,omitempty"`
 	// Manifests has some of those that the new images need, and only in a difference.
 	Manifests []Manifest `json:"manifests,omitempty"`
 	// Directives is nil in the answer to a site that has them already. A stored list may have none.
@@ -191,9 +193,9 @@ func Decode(r io.Reader) (List, error) {
 	}
 	// Entries without a size count them first: a body of "{}," would otherwise take forty times its size.
 	var outline struct {
-		Format                     int
-		Images, Removed, Manifests []struct{}
-		Directives                 struct {
+		Format                            int
+		Images, Removed, Manifests, Waits []struct{}
+		Directives                        struct {
 			Blocks []struct{}
 			Lifted []string
 		}
@@ -201,7 +203,7 @@ func Decode(r io.Reader) (List, error) {
 	if err := json.Unmarshal(body, &outline); err != nil {
 		return List{}, fmt.Errorf("the site list is not valid JSON: %w", err)
 	}
-	if err := checkFormatAndLimits(outline.Format, len(outline.Images), len(outline.Removed), len(outline.Manifests)); err != nil {
+	if err := checkFormatAndLimits(outline.Format, max(len(outline.Images), len(outline.Waits)), len(outline.Removed), len(outline.Manifests)); err != nil {
 		return List{}, err
 	}
 	if max(len(outline.Directives.Blocks), len(outline.Directives.Lifted)) > maxBlockedDigests {
@@ -247,7 +249,7 @@ func (l List) Check() error {
 	case l.Base == "" && len(l.Manifests) > 0:
 		return fmt.Errorf("the site list has %d manifests but no base", len(l.Manifests))
 	}
-	if err := cmp.Or(l.Settings.Check(), l.Directed().check(), checkImages(l.Images), checkNames(l.Removed)); err != nil {
+	if err := cmp.Or(l.Settings.Check(), l.Directed().check(), checkImages(l.Images), checkNames(l.Removed), checkWaits(l.Waits)); err != nil {
 		return fmt.Errorf("the site list is invalid: %w", err)
 	}
 	if l.Base == "" && l.ComputeHash() != l.Hash {

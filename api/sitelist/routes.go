@@ -24,6 +24,8 @@ const (
 	WaitParameter = "wait" // a duration such as 50s; the centre shortens it to MaxWait
 	// DirectivesParameter is the hash of the site's directives. With it, other directives end the poll too.
 	DirectivesParameter = "directives"
+	// LinkRulesParameter is List.HashLinkRules of the site's list. With it, other link rules end the poll too.
+	LinkRulesParameter = "link"
 )
 
 // HeaderTableSize limits the request headers that a site makes its centre remember with HTTP/2, in bytes. It

@@ -26,13 +26,14 @@ type Settings struct {
 	TimeZone string `json:"timeZone,omitempty"`
 	Rate     int64  `json:"rate,omitempty"`   // bytes per second
 	Budget   int64  `json:"budget,omitempty"` // bytes per day
+	// MonthlyBudget, unless zero, replaces Budget; see WithMonthlyBudget. Its month begins on the day BudgetDay, or on the
+	// last day of a shorter month. The list's hash omits both.
+	MonthlyBudget int64 `json:"monthlyBudget,omitempty"`
+	BudgetDay     int   `json:"budgetDay,omitempty"`
 	// Every is the interval between polls that do not wait. Zero means long polling.
 	Every  time.Duration `json:"every,omitempty"`
 	Resume Resume        `json:"resume,omitzero"`
 }
-
-// BulkBudget returns the part of the budget that any download may use. The last tenth is for those that fit into it.
-func (s Settings) BulkBudget() int64 { return s.Budget - s.Budget/10 }
 
 // Resume identifies the state that `flotilla edge resume` last released from a hold; see List.IsCentreResumed and
 // List.IsContentResumed.
@@ -75,8 +76,10 @@ func (s Settings) Check() error {
 	switch {
 	case s.Rate != 0 && s.Rate < MinRate:
 		return fmt.Errorf("a rate must be at least %d bytes per second, or 0 for no limit", MinRate)
-	case s.Budget < 0:
+	case s.Budget < 0 || s.MonthlyBudget < 0:
 		return errors.New("a budget cannot be negative")
+	case s.MonthlyBudget > 0 && (s.BudgetDay < 1 || s.BudgetDay > MaxMonthDays):
+		return fmt.Errorf("the month of a budget begins on a day from 1 to %d", MaxMonthDays)
 	case s.Every != 0 && (s.Every < MinEvery || s.Every > MaxEvery):
 		return errors.New("the interval between polls must be between one minute and 7 days, or 0 to stay connected")
 	case !isID(s.TimeZone):

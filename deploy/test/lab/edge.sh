@@ -17,9 +17,11 @@ source "$(dirname "$0")/lab-hosts.sh"
 source "$(dirname "$0")/links.sh"
 # shellcheck source=deploy/test/lab/edge-release.sh
 source "$(dirname "$0")/edge-release.sh"
+# shellcheck source=deploy/test/lab/edge-metered.sh
+source "$(dirname "$0")/edge-metered.sh"
 PATH=$PATH:/usr/sbin
 
-cases=(moved_tag power_cut cut_link full_disk revoked cloned wrong_clock restored release idle unconcerned)
+cases=(moved_tag power_cut cut_link full_disk revoked cloned wrong_clock restored release idle unconcerned metered)
 (($# == 0)) || cases=("$@")
 leap=${LEAP:-$root/bin/leap}
 # Shop N is the host h(N+2), behind link N. A second machine at shop 8 is for its clone.

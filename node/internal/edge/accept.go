@@ -55,6 +55,10 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 	}
 	list = s.markIfDiverged(list, opts)
 	if !opts.AllowOlder && list.Centre == s.List.Centre && list.Hash == s.List.Hash {
+		if list.Index < s.List.Index { // the hash omits the link rules, and these are the earlier ones
+			list.Waits = s.List.Waits
+			list.Settings = s.List.Settings
+		}
 		list.Index = max(list.Index, s.List.Index) // a bundle is not outdated by a later poll of the same list
 	}
 	if !opts.AllowOlder && ((list.Centre == s.List.Centre && list.Index < s.List.Index) || (list.Centre == s.Centre && list.Index < s.Index)) {

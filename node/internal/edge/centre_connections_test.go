@@ -39,7 +39,7 @@ func TestTheCopierBorrowsThePollsConnection(t *testing.T) {
 			}
 			defer copier.Close()
 			poll := func() (from string) {
-				if _, err := centre.poll(t.Context(), credentials{}, "", "", 0); err != nil {
+				if _, err := centre.poll(t.Context(), credentials{}, "", "", "", 0); err != nil {
 					t.Fatal(err)
 				}
 				return last.Load().RemoteAddr

@@ -169,7 +169,7 @@ func (f *follower) checkSameCentre(ctx context.Context, as credentials, next add
 	case !strings.HasPrefix(list.Centre, meshID+"/"):
 		return fmt.Errorf("%s is not this site's centre", next.URL)
 	}
-	if _, err := centre.poll(ctx, as, list.Hash, list.Directed().Hash, 0); err != nil {
+	if _, err := centre.poll(ctx, as, list.Hash, list.Directed().Hash, list.HashLinkRules(), 0); err != nil {
 		return err
 	}
 	decode := func(r io.Reader) error {

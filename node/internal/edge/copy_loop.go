@@ -31,6 +31,7 @@ var (
 	errOffline   = errors.New("the upstream * is offline, so clients may push and tags are not syncing from the centre: run flotilla upstream online '*'")
 	errNotPoller = errors.New("only the node that polls the centre downloads within the site's limits")
 	errRevoked   = errors.New("the centre rejects this site's credential")
+	errMetered   = waitError{sitelist.ReasonMetered, "the link is metered again"}
 )
 
 // copyState is the progress of the copies.
@@ -56,6 +57,8 @@ type conditions struct {
 	rate          int64
 	isScarce      bool // the link has a rate or a budget
 
+	isUnmetered bool
+	linkRules   string
 	grace       time.Duration
 	withdrawals int
 	directives  string
@@ -64,7 +67,8 @@ type conditions struct {
 // hasSameLimits reports whether the copier that was opened under c may go on under next.
 func (c conditions) hasSameLimits(next conditions) bool {
 	isOpen := c.blockedBy == nil && next.blockedBy == nil
-	return isOpen && c.bulkBlockedBy == next.bulkBlockedBy && c.rate == next.rate && c.isScarce == next.isScarce
+	isSameLink := c.isUnmetered == next.isUnmetered && c.linkRules == next.linkRules
+	return isOpen && isSameLink && c.bulkBlockedBy == next.bulkBlockedBy && c.rate == next.rate && c.isScarce == next.isScarce
 }
 
 // mayAskCentre reports whether a pass may send requests, if only for the groups that are exempt from the limits.
@@ -76,6 +80,7 @@ type copyLoop struct {
 	conditions conditions   // of the running or the last pass
 	copier     CentreCopier // outlasts a pass that a new list interrupts, and so do its downloads
 	cancel     func()       // nil unless a pass is running
+	waits      *linkWaits   // of the running or the last pass
 	done       chan error   // receives the result of the running pass
 
 	retries         retryDelays
@@ -99,7 +104,8 @@ func (f *follower) runCopies(ctx context.Context) {
 	defer tick.Stop()
 	defer upkeep.Stop()
 	for {
-		if next := c.readConditions(); next.hash != "" && (next != c.conditions || (c.cancel == nil && c.isPassDue())) {
+		next := c.readConditions()
+		if next.hash != "" && (next != c.conditions || c.waits.hasExpired(c.clock.now()) || (c.cancel == nil && c.isPassDue())) {
 			c.startPass(ctx, next)
 		}
 		select {
@@ -109,6 +115,7 @@ func (f *follower) runCopies(ctx context.Context) {
 			c.finishPass(ctx, err)
 		case <-upkeep.C:
 			c.saveUsage(ctx)
+			c.deleteEndedLease(ctx)
 			c.pruneIfDiskFull(ctx)
 			if c.cancel == nil && c.hasChangedTag() {
 				c.due = time.Time{}
@@ -130,13 +137,18 @@ func (c *copyLoop) readConditions() conditions {
 	}
 	c.mu.Unlock()
 
+	isUnmetered := c.isUnmetered()
 	next := conditions{
 		hash: stored.List.Hash, hold: stored.Hold, losses: stored.Losses,
 		blockedBy: c.checkMayCopy(), rate: limits.Rate, isScarce: isMetered(limits),
+		isUnmetered: isUnmetered, linkRules: stored.List.HashLinkRules(),
 		grace: gracePeriod(stored.List), withdrawals: stored.Withdrawals, directives: stored.List.Directed().Hash,
 	}
 	if next.blockedBy == nil {
 		next.bulkBlockedBy = c.checkMayCopyBulk()
+	}
+	if isUnmetered { // isScarce stays, because the lease may end in the middle of a download
+		next.rate = 0
 	}
 	return next
 }
@@ -149,7 +161,12 @@ func (f *follower) readSchedule() schedule {
 }
 
 // checkMayCopyBulk returns an error if only the reserve of the budget is left.
-func (f *follower) checkMayCopyBulk() error { return f.readSchedule().checkBulkOpen(f.usedToday()) }
+func (f *follower) checkMayCopyBulk() error {
+	if f.isUnmetered() {
+		return nil
+	}
+	return f.readSchedule().checkBulkOpen(f.clock.now(), f.usedOfBudget())
+}
 
 // checkMayCopy returns why the site must not download now, or nil. It waits for the first contact,
 // because the stored list may be outdated and this machine's clock wrong.
@@ -166,8 +183,11 @@ func (f *follower) checkMayCopy() error {
 		return errRevoked
 	case !hasContact:
 		return errNoContact
+	case f.isUnmetered():
+		f.usedToday() // bytes that it observed only after the lease would count against the budget
+		return nil
 	}
-	return schedule.checkOpen(f.clock.now(), f.usedToday())
+	return schedule.checkOpen(f.clock.now(), f.usedOfBudget())
 }
 
 // IsMetered reports whether the link to the centre has a rate or a budget, so that every byte counts.
@@ -179,7 +199,7 @@ func isMetered(limits sitelist.Settings) bool { return limits.Rate > 0 || limits
 // waits for, or the reason why it must not now. Only the poller knows what is left of the limits.
 func (s *Site) BackgroundLimits() (rate int64, err error) {
 	limits := s.storedScope().List.Settings
-	if limits.Rate == 0 && limits.Budget == 0 && limits.Window == "" {
+	if (limits.Rate == 0 && limits.Budget == 0 && limits.Window == "") || s.isUnmetered() {
 		return 0, nil
 	}
 	s.mu.Lock()
@@ -193,21 +213,36 @@ func (s *Site) BackgroundLimits() (rate int64, err error) {
 
 // budgetLeft implements mirror.ListLimits.BudgetLeft.
 func (f *follower) budgetLeft() int64 {
-	schedule, used := f.readSchedule(), f.usedToday()
+	schedule, used := f.readSchedule(), f.usedOfBudget()
 	switch {
-	case schedule.Budget == 0:
+	case schedule.PeriodBudget() == 0, f.isUnmetered():
 		return math.MaxInt64
 	case used < schedule.BulkBudget():
 		return schedule.BulkBudget() - used
 	}
-	return schedule.Budget - used
+	return schedule.PeriodBudget() - used
 }
 
-// usedToday returns the bytes that count against today's budget.
+// usedOfBudget returns the bytes that count against the budget of the day or month.
+func (f *follower) usedOfBudget() int64 { return f.usedToday() + f.usedBeforeToday() }
+
+// usedBeforeToday returns what the earlier days of its month have used of a monthly budget.
+func (f *follower) usedBeforeToday() int64 {
+	schedule := f.readSchedule()
+	if schedule.MonthlyBudget == 0 {
+		return 0
+	}
+
+	now := f.clock.now()
+	first, _ := schedule.BudgetPeriod(now.In(schedule.location))
+	return f.usage.sumEarlierDays(first, schedule.day(now))
+}
+
+// usedToday returns today's bytes on a metered link.
 func (f *follower) usedToday() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock() // keeps concurrent readings of the counter in order
-	f.usage.observe(f.cfg.NodeID, f.receivedHere())
+	f.usage.observe(f.cfg.NodeID, f.receivedHere(), f.isUnmetered())
 	if f.schedule.location == nil {
 		return 0
 	}
@@ -260,7 +295,11 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 		c.closeCopier()
 		c.saveUsage(ctx)
 	}
+	if next.isUnmetered != c.conditions.isUnmetered {
+		c.cfg.Log.Info("the kind of the link to the centre has changed", "unmetered", next.isUnmetered)
+	}
 	c.conditions = next
+	c.waits = &linkWaits{isUnmetered: next.isUnmetered}
 	from := source{costs: c.costs, blockedBy: next.blockedBy, now: c.clock.now, isClockUnknown: errors.Is(next.blockedBy, errNoContact)}
 	from.isFrozen = errors.Is(next.blockedBy, errOffline)
 	if c.copier == nil && next.mayAskCentre() {
@@ -269,6 +308,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	from.copier = c.copier
 	from.centre = c.copier
 	from.keepPartials = c.cfg.KeepPartials
+	from.waits = c.waits
 	if next.bulkBlockedBy != nil && from.blockedBy == nil {
 		from.reserve = newBudgetReserve(c.budgetLeft(), c.measurePartials(), next.bulkBlockedBy)
 	}
@@ -323,6 +363,8 @@ func (c *copyLoop) openCopier(under conditions) (err error) {
 	allow := func() error {
 		err := c.checkMayCopy()
 		switch {
+		case under.isUnmetered && !c.isUnmetered(): // the next pass continues what a metered link allows
+			return errMetered
 		case under.blockedBy != nil && (err == nil || isLimit(err)):
 			return nil
 		case err == nil && under.bulkBlockedBy == nil: // the next pass continues the downloads that fit
@@ -417,7 +459,7 @@ func (c *copyLoop) logFailure(outcome ApplyResult, err error) {
 
 func (c *copyLoop) saveUsage(ctx context.Context) {
 	c.usedToday()
-	if err := c.usage.save(ctx, c.storedScope().List.Settings.Budget); err != nil && ctx.Err() == nil {
+	if err := c.usage.save(ctx, c.readSchedule().PeriodBudget()-c.usedBeforeToday()); err != nil && ctx.Err() == nil {
 		c.cfg.Log.Info("could not store today's byte count", "error", err)
 	}
 }

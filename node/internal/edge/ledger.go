@@ -77,6 +77,8 @@ type ownedTag struct {
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
 	GraceBegan  time.Time `json:"graceBegan,omitzero"`
 	IsWithdrawn bool      `json:"withdrawn,omitempty"` // see sitelist.Grace.Withdrawn
+	// WaitingSince is when the tag began to wait for an unmetered link, by the centre's clock; see findWaitStarts.
+	WaitingSince time.Time `json:"waitingSince,omitzero"`
 	// KeptFor is why the last pass kept the unlisted tag beyond its grace period.
 	KeptFor deletion.Reason `json:"keptFor,omitempty"`
 }
@@ -220,8 +222,13 @@ func (l *ledger) recordCopy(e *entry, served digest.Digest, now time.Time) {
 		copied.Copied = describeParts(e.Image)
 		copied.copyCounts = e.counts
 	}
-	switch t := l.Tags[e.Name().String()]; {
-	case t == nil:
+
+	t := l.Tags[e.Name().String()]
+	if t == nil {
+		return
+	}
+	t.WaitingSince = time.Time{}
+	switch {
 	case served == e.Digest && (e.isDone || e.deferredBy != nil):
 		t.Skipped = ""
 		l.setCurrent(e.Name(), copied, now)

@@ -27,7 +27,7 @@ type brokenImage struct {
 // mendEarlierImages uses the link only if the list needs nothing of it. A failure is none of the list's.
 func (p *pass) mendEarlierImages(ctx context.Context) {
 	var centre Copier
-	if p.centre != nil && p.blockedBy == nil && len(p.snapshot().MissingBlobs) == 0 {
+	if p.centre != nil && p.blockedBy == nil && p.mayMendOnThisLink() && len(p.snapshot().MissingBlobs) == 0 {
 		centre = p.centre
 	}
 	if err := p.applier.mendEarlierImages(ctx, centre, p.now()); err != nil && ctx.Err() == nil {

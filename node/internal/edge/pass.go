@@ -34,6 +34,7 @@ type source struct {
 	blockedBy error
 	now       func() time.Time
 	reserve   *budgetReserve // nil unless only the last part of the budget is left
+	waits     *linkWaits     // nil unless the pass is the poller's
 	// isClockUnknown keeps images from expiring by a clock that may be years off.
 	isClockUnknown bool
 	// isFrozen keeps tags from being switched or removed either, for the reason in blockedBy.
@@ -78,7 +79,7 @@ type entry struct {
 	counts      copyCounts
 	err         error
 	deferredBy  error // the limit for which large attachments wait; see omitDeferred
-	// postponedBy is why this entry may download nothing although others may; see pass_reserve.go.
+	// postponedBy is why this entry may download nothing although others may; see pass_metered.go and pass_reserve.go.
 	postponedBy error
 	hollow      digest.Digest // see findHollowImage
 	isCopied    bool
@@ -138,6 +139,8 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 // run copies the images, switches their tags, records the outcome, and prunes unlisted tags and expired
 // images. A failing image blocks only its own group.
 func (p *pass) run(ctx context.Context) error {
+	p.postponeWaitingEntries(ctx)
+
 	copyDone := make(chan struct{})
 	go func() {
 		defer close(copyDone)

@@ -17,10 +17,10 @@ const (
 	maxExemptEntryBytes = 1 << 20
 )
 
-// isLimit reports whether err stands for a closed window or a used-up budget.
+// isLimit reports whether err stands for a closed window, a used-up budget or a metered link.
 func isLimit(err error) bool {
 	wait, _ := errors.AsType[waitError](err)
-	return wait.reason == sitelist.ReasonWindow || wait.reason == sitelist.ReasonBudget
+	return wait.reason.IsLimit()
 }
 
 // decideExemption decides, once, whether a group may copy small attachments beyond the site's limits: it is recalled, or it has a

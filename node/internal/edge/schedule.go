@@ -37,6 +37,13 @@ func (c *centreClock) now() time.Time {
 	return c.date.Add(c.local().Sub(c.dateSeen))
 }
 
+// isSet reports whether the centre has answered since this node started.
+func (c *centreClock) isSet() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.date.IsZero()
+}
+
 func (c *centreClock) set(date time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,24 +80,34 @@ func newSchedule(s sitelist.Settings, siteName string) schedule {
 // day returns the local date on which bytes at the time now count.
 func (s schedule) day(now time.Time) string { return now.In(s.location).Format(time.DateOnly) }
 
-// checkOpen returns a waitError unless the site may copy at the time now, with usedToday bytes spent.
-func (s schedule) checkOpen(now time.Time, usedToday int64) error {
+// checkOpen returns a waitError unless the site may copy at the time now, with used bytes of its budget spent.
+func (s schedule) checkOpen(now time.Time, used int64) error {
 	now = now.In(s.location)
 	if !s.window.Contains(now) || !s.window.Contains(now.Add(-s.delay)) {
 		opens := time.Time{}.Add(s.window.Opens + s.delay + time.Minute - time.Second).Format("15:04")
 		return waitError{sitelist.ReasonWindow, fmt.Sprintf("the download window %s (%s) is closed; downloads start by %s", s.Window, s.location, opens)}
 	}
-	if s.Budget > 0 && usedToday >= s.Budget {
-		return waitError{sitelist.ReasonBudget, fmt.Sprintf("today's download budget is used up; it is renewed at midnight (%s)", s.location)}
+	if s.PeriodBudget() > 0 && used >= s.PeriodBudget() {
+		budget, renewal := s.describeBudget(now)
+		return waitError{sitelist.ReasonBudget, budget + " is used up; " + renewal}
 	}
 	return nil
 }
 
 // checkBulkOpen returns a waitError if, with used bytes spent, only the reserve of the budget is left; see budgetReserve.
-func (s schedule) checkBulkOpen(used int64) error {
-	if s.Budget == 0 || used < s.BulkBudget() {
+func (s schedule) checkBulkOpen(now time.Time, used int64) error {
+	if s.PeriodBudget() == 0 || used < s.BulkBudget() {
 		return nil
 	}
-	message := "the download does not fit into the rest of today's budget, which is kept for smaller ones; it is renewed at midnight (%s)"
-	return waitError{sitelist.ReasonBudget, fmt.Sprintf(message, s.location)}
+	budget, renewal := s.describeBudget(now)
+	return waitError{sitelist.ReasonBudget, "the rest of " + budget + " is kept for downloads that fit into it; " + renewal}
+}
+
+// describeBudget returns the parts of a message about the budget at the time now.
+func (s schedule) describeBudget(now time.Time) (budget, renewal string) {
+	if s.MonthlyBudget == 0 {
+		return "today's download budget", fmt.Sprintf("it is renewed at midnight (%s)", s.location)
+	}
+	_, next := s.BudgetPeriod(now.In(s.location))
+	return "this month's download budget", fmt.Sprintf("it is renewed on %s (%s)", next, s.location)
 }

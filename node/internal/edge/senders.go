@@ -64,12 +64,15 @@ func (l *ledger) releaseOtherSendersTags(scopeName string, next sitelist.List) {
 // omitTagsOfCentre returns a list without the tags that only the site's centre may move, and without those that
 // switch together with one of them. unset has the omitted entries that the site does not serve.
 func (a *Applier) omitTagsOfCentre(list sitelist.List, opts ApplyOptions) (_ sitelist.List, unset []IncompleteTag, _ error) {
+	if opts.Scope == "" || a.cfg.CheckFromCentre == nil {
+		return list, nil, nil
+	}
 	view, err := a.cfg.Ledger.load()
 	if err != nil {
 		return list, nil, err
 	}
 	own := view.Scopes[""]
-	if opts.Scope == "" || own == nil || own.isSameSender(list) || a.cfg.CheckFromCentre == nil {
+	if own == nil || own.isSameSender(list) {
 		return list, nil, nil
 	}
 

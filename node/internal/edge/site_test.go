@@ -400,14 +400,14 @@ func TestAClockThatFailsTLSIsNamed(t *testing.T) {
 		defer server.Close()
 		wrong := func() time.Time { return time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC) }
 		c := newCentreClient(network.New(simnet.Of(t)), server.URL, nil, &centreClock{local: wrong})
-		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "--edge-ca") {
+		if _, err := c.poll(t.Context(), credentials{}, "", "", "", 0); !strings.Contains(fmt.Sprint(err), "--edge-ca") {
 			t.Errorf("an unknown authority: %v", err)
 		}
 		c = newCentreClient(network.New(simnet.Of(t)), server.URL, nil, &centreClock{local: wrong})
 		config := &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
 		config.RootCAs.AddCert(server.Certificate())
 		c.connections.own.Load().transport.TLSClientConfig = config
-		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "clock shows 2100-01-01") {
+		if _, err := c.poll(t.Context(), credentials{}, "", "", "", 0); !strings.Contains(fmt.Sprint(err), "clock shows 2100-01-01") {
 			t.Errorf("a wrong clock: %v", err)
 		}
 	})
@@ -421,7 +421,7 @@ func TestCentreWithoutTLSIsNamed(t *testing.T) {
 		defer server.Close()
 		url := strings.Replace(server.URL, "http:", "https:", 1)
 		c := newCentreClient(network.New(simnet.Of(t)), url, nil, &centreClock{local: time.Now})
-		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "has TLS turned on") {
+		if _, err := c.poll(t.Context(), credentials{}, "", "", "", 0); !strings.Contains(fmt.Sprint(err), "has TLS turned on") {
 			t.Errorf("a poll over HTTPS: %v", err)
 		}
 	})

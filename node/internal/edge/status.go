@@ -57,6 +57,7 @@ func (l linkState) isRefused() bool {
 func (s *Site) describeLedger() (status admin.EdgeStatus) {
 	list := s.storedScope().List
 	status.Settings = list.Settings
+	status.Link = s.describeLink()
 	status.Tags = countRequired(list)
 	if view := s.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil {
 		status.DroppedImages = len(view.Dropped)
@@ -85,7 +86,7 @@ func decideState(link linkState, report sitelist.Report, isKnown bool) (state, p
 		return admin.EdgeDisconnected, problem
 	case report.Reason == sitelist.ReasonHeld:
 		return admin.EdgeHeld, report.Message
-	case report.Reason == sitelist.ReasonWindow || report.Reason == sitelist.ReasonBudget:
+	case report.Reason.IsLimit():
 		return admin.EdgeWaiting, report.Message
 	case report.Reason == sitelist.ReasonStaged && isKnown:
 		return admin.EdgeStaged, ""

@@ -112,7 +112,7 @@ func TestSitesHearNothingOfAScan(t *testing.T) {
 		f.must(f.centre.RecordReport("shop", report))
 		var polling sync.WaitGroup
 		polling.Go(func() {
-			if answer, err := f.centre.AwaitListOrDirectives(f.Context(), "shop", report.Current, "", 20*time.Second); len(answer) > 0 || err != nil {
+			if answer, err := f.centre.AwaitListOrDirectives(f.Context(), "shop", report.Current, "", "", 20*time.Second); len(answer) > 0 || err != nil {
 				f.Errorf("the poll got %d bytes, %v", len(answer), err)
 			}
 		})

@@ -121,7 +121,7 @@ func (v siteView) isAtRest() bool {
 func (p prediction) predictConnectedSite(v *siteView) admin.FollowTime {
 	cost := v.known.Report.Cost
 	if !slices.ContainsFunc(p.untagged, v.mayLack) {
-		if p.isKeptAmbiguous && !p.IgnoresLimits && !p.mayDownload(v) {
+		if p.isKeptAmbiguous && !p.IgnoresLimits && (!p.mayDownload(v) || p.mayPostpone(v)) {
 			return admin.FollowsUnknown
 		}
 		return admin.FollowsAtOnce
@@ -129,7 +129,12 @@ func (p prediction) predictConnectedSite(v *siteView) admin.FollowTime {
 	if state, _ := v.state(); state == admin.SiteFailing || cost == nil || cost.MayOmitKept() {
 		return admin.FollowsUnknown
 	}
-	if p.IgnoresLimits || p.mayDownload(v) {
+	switch {
+	case p.IgnoresLimits:
+		return admin.FollowsAfterDownload
+	case p.mayPostpone(v):
+		return admin.FollowsUnknown
+	case p.mayDownload(v):
 		return admin.FollowsAfterDownload
 	}
 	return admin.FollowsAtWindow
@@ -146,13 +151,32 @@ func (v siteView) mayLack(image oci.ImageID) bool {
 
 // mayDownload reports whether the site's window is open, and some of its budget is left.
 func (p prediction) mayDownload(v *siteView) bool {
+	limits := v.listObeyedLimits()
+	location := p.findLocation(limits)
+	window, _ := sitelist.ParseWindow(limits.Window) // it was checked before it was stored
+	hasBudget := limits.PeriodBudget() == 0 || v.findUsedOfBudget(location) < limits.PeriodBudget()
+	return hasBudget && window.Contains(v.at.In(location))
+}
+
+// mayPostpone reports whether the download depends on what the centre does not know: the kind of the site's link, or
+// whether it fits into the last part of the budget.
+func (p prediction) mayPostpone(v *siteView) bool {
+	if v.mayIgnoreLinkRules() {
+		return false
+	}
+
+	hasWait := slices.ContainsFunc(v.list.content.waits, func(w sitelist.UnmeteredWait) bool {
+		return slices.ContainsFunc(p.untagged, func(image oci.ImageID) bool { return image.Repository == w.Repo })
+	})
 	limits := v.site.Settings
+	used := v.findUsedOfBudget(p.findLocation(limits))
+	return hasWait || (used >= limits.BulkBudget() && used < limits.PeriodBudget())
+}
+
+func (p prediction) findLocation(limits sitelist.Settings) *time.Location {
 	if p.locations[limits.TimeZone] == nil {
 		location, _ := limits.Location() // a site uses UTC for a zone that it does not know
 		p.locations[limits.TimeZone] = cmp.Or(location, time.UTC)
 	}
-	location := p.locations[limits.TimeZone]
-	window, _ := sitelist.ParseWindow(limits.Window) // it was checked before it was stored
-	hasBudget := limits.Budget == 0 || v.findUsedTodayIn(location) < limits.Budget
-	return hasBudget && window.Contains(v.at.In(location))
+	return p.locations[limits.TimeZone]
 }

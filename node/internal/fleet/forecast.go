@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -30,6 +29,8 @@ type ReceiverClass struct {
 	Sites []ReceiverSite // sorted by name
 	// Wanted has, for each image, the entries that it would add to the sites' list. They are nil if the sites would not get it.
 	Wanted [][]sitelist.Image
+	// Waits says of each image whether the sites leave it to an unmetered link.
+	Waits []bool
 	// Served has what the sites' tags named at their last reports. Stored has the images that they have beside those.
 	Served, Stored []sitelist.Image
 	IsKnown        bool // Served is whole
@@ -51,15 +52,16 @@ func (t ReceiverTraits) TakesWhole(size int64) bool {
 
 // ReceiverSite is a site with its limits.
 type ReceiverSite struct {
-	Name      string
-	Settings  sitelist.Settings
-	UsedToday int64 // of its budget, at its last report
+	Name     string
+	Settings sitelist.Settings
+	Used     int64 // of its budget, at its last report
 }
 
 type receiverKey struct {
 	classKey
 	ReceiverTraits
-	pins, kept string
+	pins, kept   string
+	ignoresWaits bool
 }
 
 // ClassifyReceivers tells what the selected sites have, and what they would download if their pins came to select the
@@ -94,6 +96,9 @@ func (c *Centre) ClassifyReceivers(ctx context.Context, sites admin.SiteSelector
 			}
 			if len(slices.Concat(wanted...)) > 0 {
 				class = v.newReceiverClass(key, wanted)
+				for _, image := range images {
+					class.Waits = append(class.Waits, v.waitsForUnmetered(selectPinsOf(pins, image)))
+				}
 				result.Classes = append(result.Classes, class)
 			}
 			byKey[key] = class
@@ -102,7 +107,7 @@ func (c *Centre) ClassifyReceivers(ctx context.Context, sites admin.SiteSelector
 			result.Uninvolved++
 			continue
 		}
-		class.Sites = append(class.Sites, ReceiverSite{Name: v.site.name, Settings: v.site.Settings, UsedToday: v.findUsedToday()})
+		class.Sites = append(class.Sites, ReceiverSite{Name: v.site.name, Settings: v.listObeyedLimits(), Used: v.findUsed()})
 	}
 	return result, nil
 }
@@ -111,6 +116,7 @@ func (v siteView) buildReceiverKey(pins []*offer.Result) receiverKey {
 	key := receiverKey{classKey: v.buildClassKey(), pins: strings.Join(v.site.Allow, " ") + "\n"}
 	for _, p := range pins {
 		key.pins += p.ID
+		key.ignoresWaits = key.ignoresWaits || (p.WaitForUnmetered > 0 && v.mayIgnoreLinkRules())
 	}
 	cost := v.known.Report.Cost
 	if cost == nil {
@@ -129,8 +135,8 @@ func (v siteView) buildReceiverKey(pins []*offer.Result) receiverKey {
 	return key
 }
 
-// findUsedToday returns 0 if the site's day has ended since its last report.
-func (v siteView) findUsedToday() int64 {
+// findUsed is findUsedOfBudget in the site's time zone.
+func (v siteView) findUsed() int64 {
 	if v.site.Settings.Budget == 0 { // loading a time zone is slow
 		return 0
 	}
@@ -138,14 +144,7 @@ func (v siteView) findUsedToday() int64 {
 	if err != nil {
 		return 0
 	}
-	return v.findUsedTodayIn(location)
-}
-
-func (v siteView) findUsedTodayIn(location *time.Location) int64 {
-	if v.known.Reported.In(location).Format(time.DateOnly) != v.at.In(location).Format(time.DateOnly) {
-		return 0
-	}
-	return v.known.Report.BytesToday
+	return v.findUsedOfBudget(location)
 }
 
 func (v siteView) newReceiverClass(key receiverKey, wanted [][]sitelist.Image) *ReceiverClass {

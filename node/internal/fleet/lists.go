@@ -35,6 +35,7 @@ type content struct {
 	err     error            // why there is no list
 
 	unreplaced []sitelist.Image // see sitelist.List.ListUnreplaced
+	waits      []sitelist.UnmeteredWait
 
 	encodedMu    sync.Mutex
 	encoded      map[encodingKey][]byte
@@ -55,9 +56,10 @@ func (c *content) find(name sitelist.Name) (sitelist.Image, bool) {
 
 // siteList is the list of one site. The zero value is an unknown list.
 type siteList struct {
-	hash     string // empty if content.err is set
-	content  *content
-	isPaused bool
+	hash      string // empty if content.err is set
+	content   *content
+	isPaused  bool
+	linkRules string // sitelist.List.HashLinkRules
 	// holdsNewTags is Settings.HoldsNewTags of the list.
 	holdsNewTags bool
 
@@ -105,6 +107,7 @@ func (e *evaluation) listFor(s *site) siteList {
 	if list.content.err == nil {
 		list.withoutImage = e.listTagsWithoutImage(s, list.content)
 		list.hash = sitelist.CombineHash(list.content.hash, s.Settings)
+		list.linkRules = sitelist.List{Settings: s.Settings, Waits: list.content.waits}.HashLinkRules()
 		h.recent = append(slices.DeleteFunc(h.recent, func(l siteList) bool { return l.hash == list.hash }), list)
 		for i := len(h.recent) - maxRecentLists - 1; i >= 0; i-- {
 			if !slices.Contains(h.kept, h.recent[i].hash) {
@@ -198,7 +201,7 @@ func (e *evaluation) contentFor(s *site) *content {
 	}
 	built := mergePins(pins, s.mayPull)
 	if built.err == nil { // other pins or rights may have given the same images
-		id := fmt.Sprint(built.hash, len(built.unreplaced)) // the hash omits Image.IsNamed
+		id := fmt.Sprint(built.hash, len(built.unreplaced), built.waits) // the hash omits Image.IsNamed and the waits
 		built = cmp.Or(e.byHash[id], built)
 		e.byHash[id] = built
 	}
@@ -291,7 +294,7 @@ func mergeEntries(pins []*offer.Result, mayPull func(repo string) bool, mode fal
 	sitelist.SortImages(images)
 	return &content{
 		images: images, blocked: listBlockedNames(images), hash: sitelist.HashImages(images),
-		unreplaced: sitelist.List{Images: images}.ListUnreplaced(),
+		unreplaced: sitelist.List{Images: images}.ListUnreplaced(), waits: listWaits(pins, images),
 	}
 }
 
@@ -362,7 +365,7 @@ func (m groupMerger) merge(a, b string) string {
 func (e *evaluation) buildWireList(centre string, s *site, list siteList) sitelist.List {
 	return sitelist.List{
 		Format: sitelist.Format, Centre: centre, Index: max(e.index.Load(), s.revision), Hash: list.hash,
-		Settings: s.Settings, Images: list.content.images, Directives: &e.directives,
+		Settings: s.Settings, Images: list.content.images, Waits: list.content.waits, Directives: &e.directives,
 	}
 }
 

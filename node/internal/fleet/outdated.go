@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/window"
@@ -42,11 +43,17 @@ func (c *Centre) ListOutdated() []string {
 	return listOutdated(views)
 }
 
-// OutdatedWarnings returns the line for flotilla status about those sites. It only counts them, because every account
-// may read it.
-func (c *Centre) OutdatedWarnings() []string {
-	if n := len(c.ListOutdated()); n > 0 {
-		return []string{fmt.Sprintf("sites that run a version before %s: %d", window.PreviousVersion, n)}
+// OutdatedWarnings returns the lines for flotilla status about those sites, and about the sites that cannot obey their link
+// rules. It only counts them, because every account may read it.
+func (c *Centre) OutdatedWarnings() (lines []string) {
+	views, _ := c.viewSites(c.published.Load().evaluation, admin.SiteSelector{Site: "*"}) // requests report the error
+	if n := len(listOutdated(views)); n > 0 {
+		lines = append(lines, fmt.Sprintf("sites that run a version before %s: %d", window.PreviousVersion, n))
 	}
-	return nil
+
+	ignoring := slices.DeleteFunc(views, func(v siteView) bool { return !v.ignoresLinkRules() })
+	if n := len(ignoring); n > 0 {
+		lines = append(lines, fmt.Sprintf("sites whose version ignores --wait-for-unmetered or a monthly budget: %d", n))
+	}
+	return lines
 }

@@ -175,6 +175,9 @@ func (pinKind) Describe(p admin.SitePin) (id, line string) {
 	if p.Together {
 		line += ", together"
 	}
+	if p.WaitForUnmetered > 0 {
+		line += ", waits " + settings.FormatDuration(p.WaitForUnmetered) + " for an unmetered link"
+	}
 	return p.String(), line
 }
 
@@ -195,6 +198,14 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 	if k.c.cfg.Catalog != nil {
 		if err := k.checkEffect(ctx, plan, p, resolve); err != nil {
 			return err
+		}
+	}
+	if k.c.cfg.Catalog != nil && p.WaitForUnmetered > 0 {
+		if err := k.c.cfg.Catalog.CheckLevel(metadata.LevelWaiting, "a wait for an unmetered link"); err != nil {
+			return err
+		}
+		for _, line := range k.c.warnOfIgnoredLinkRules(p.Selector()) {
+			plan.Warnf("%s", line)
 		}
 	}
 	if err := offer.StageVersions(plan, p, k.c.cfg.Now()); err != nil {

@@ -20,7 +20,7 @@ var (
 )
 
 // AwaitListOrDirectives implements api.Fleet.
-func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directives string, wait time.Duration) ([]byte, error) {
+func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directives, linkRules string, wait time.Duration) ([]byte, error) {
 	select {
 	case <-c.stopping: // an empty answer would make the site ask again at once
 		return nil, errStopping
@@ -35,7 +35,7 @@ func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directiv
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
-		s, e, list, isDue, err := c.currentListForPoll(ctx, first, have, directives, start)
+		s, e, list, isDue, err := c.currentListForPoll(ctx, first, have, directives, linkRules, start)
 		if err != nil {
 			return nil, err
 		}
@@ -68,7 +68,7 @@ func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directiv
 // that seems due, this node first catches up with the leader, because the site may have received its list from a
 // node that is ahead. The list that the site has is due again if another has left since, which may still arrive
 // in a bundle: the new index outdates that.
-func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, directives string, pollStart syncCount) (s *site, e *evaluation, list siteList, isDue bool, err error) {
+func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, directives, linkRules string, pollStart syncCount) (s *site, e *evaluation, list siteList, isDue bool, err error) {
 	e = c.published.Load().evaluation
 	isGraceDue := false
 	for isSynced := false; ; isSynced = true {
@@ -78,6 +78,7 @@ func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, di
 		list = e.listFor(s)
 		sent, err := c.findSent(s.name)
 		isDue = have == "" || list.hash != have || sent.endsWithOther(have) || e.hasOtherDirectives(directives)
+		isDue = isDue || (linkRules != "" && linkRules != list.linkRules)
 		isGraceDue = isGraceDue || (!isDue && c.claimGraceUpdate(s, list))
 		isDue = isDue || isGraceDue
 		switch {
@@ -159,7 +160,7 @@ const maxEncodedBytes = 256 << 10
 
 // encodingKey identifies an answer. The hashes cover images and settings.
 type encodingKey struct {
-	unhashed           [sha256.Size]byte // of the lineage and the grace
+	unhashed           [sha256.Size]byte // of the lineage, the grace and the link rules
 	centre, hash, base string
 	directives         string // "" if the answer omits them
 	index              uint64
@@ -178,7 +179,7 @@ func (c *Centre) encodeList(ctx context.Context, e *evaluation, s *site, list, b
 		return nil, err
 	}
 	key := encodingKey{centre: answer.Centre, hash: list.hash, base: base.hash, index: answer.Index}
-	key.unhashed = sha256.Sum256(fmt.Append(nil, answer.Lineage, answer.Grace))
+	key.unhashed = sha256.Sum256(fmt.Append(nil, answer.Lineage, answer.Grace, list.linkRules))
 	if withDirectives {
 		key.directives = e.directives.Hash
 	} else {

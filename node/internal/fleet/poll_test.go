@@ -171,7 +171,7 @@ func TestAPollCatchesUpWithTheLeaderOnlyBeforeItAnswers(t *testing.T) {
 
 			// The next sync counts as one that began before the poll.
 			start := centre.countSyncs() + 1
-			_, _, _, isDue, err := centre.currentListForPoll(t.Context(), row.polling, row.have, "", start)
+			_, _, _, isDue, err := centre.currentListForPoll(t.Context(), row.polling, row.have, "", "", start)
 
 			if isSynced := centre.countSyncs() > start; isDue != row.isDue || isSynced != row.isSynced || !errors.Is(err, row.want) {
 				t.Errorf("%s: a list is due: %t, %v, after a sync: %t; want %t, %v and %t", name, isDue, err, isSynced, row.isDue, row.want, row.isSynced)

@@ -43,9 +43,13 @@ func applyEdit(p admin.SiteProfile, edit admin.SiteEdit) (admin.SiteProfile, err
 	setIfGiven(&p.Settings.Window, edit.Window)
 	setIfGiven(&p.Settings.TimeZone, edit.TimeZone)
 	setIfGiven(&p.Settings.Rate, edit.Rate)
-	setIfGiven(&p.Settings.Budget, edit.Budget)
 	setIfGiven(&p.Settings.Every, edit.Every)
 	p.Grace = cmp.Or(edit.Grace, p.Grace)
+
+	var err error
+	if p.Settings, err = editBudget(p.Settings, edit); err != nil {
+		return p, err
+	}
 	return p, checkProfile(p)
 }
 
@@ -83,7 +87,7 @@ func (c *Centre) checkEdit(edit admin.SiteEdit) error {
 			return oci.ErrUnsupported.Because("%v", err)
 		}
 	}
-	return admin.CheckSiteLabels(edit.SetLabels)
+	return cmp.Or(admin.CheckSiteLabels(edit.SetLabels), c.checkBudgetLevel(edit))
 }
 
 // resolveRights returns the patterns to store as the rights of sites. Rights are never applied from a
@@ -147,6 +151,9 @@ func (c *Centre) EditSites(ctx context.Context, actor string, sites admin.SiteSe
 	edit.Allow = allow
 	result, err := c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) { return applyEdit(s.SiteProfile, edit) })
 	result.Warnings = append(result.Warnings, warnings...)
+	if err == nil && edit.MonthlyBudget != nil && *edit.MonthlyBudget > 0 {
+		result.Warnings = append(result.Warnings, c.warnOfIgnoredLinkRules(sites)...)
+	}
 	if err == nil {
 		// The change is committed, so a failed read costs only the warnings.
 		_ = c.directory.read(func(r *records) {

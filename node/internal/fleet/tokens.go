@@ -66,11 +66,12 @@ func (r *records) describeTokensWithout(edit admin.SiteEdit, sites admin.SiteSel
 
 // listOtherLimits returns the flags of the limits that edit would change in p.
 func listOtherLimits(p admin.SiteProfile, edit admin.SiteEdit) (flags []string) {
+	budgeted, err := editBudget(p.Settings, edit)
 	for flag, isOther := range map[string]bool{
 		"--window":    differsIfGiven(p.Settings.Window, edit.Window),
 		"--time-zone": differsIfGiven(p.Settings.TimeZone, edit.TimeZone),
 		"--rate":      differsIfGiven(p.Settings.Rate, edit.Rate),
-		"--budget":    differsIfGiven(p.Settings.Budget, edit.Budget),
+		"--budget":    err != nil || budgeted != p.Settings,
 		"--every":     differsIfGiven(p.Settings.Every, edit.Every),
 		"--grace":     differsIfGiven(siteRecord{SiteProfile: p}.gracePeriod(), edit.Grace),
 	} {

@@ -153,6 +153,8 @@ func (v siteView) describeWait(image imageSearch) string {
 		wait = "its next contact"
 	case reason == sitelist.ReasonWindow, reason == sitelist.ReasonBudget:
 		wait = "its download " + string(reason)
+	case reason == sitelist.ReasonMetered:
+		wait = "an unmetered link"
 	default:
 		wait = "its download to finish"
 	}

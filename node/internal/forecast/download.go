@@ -24,6 +24,7 @@ const minDeltaRate = 128 << 10
 // download is what each site of a class will download.
 type download struct {
 	size, bytes int64
+	waiting     int64    // the part of bytes that waits for an unmetered link
 	platforms   []string // nil if the sites take all of any image
 	whole       []wholeLayer
 }
@@ -38,6 +39,7 @@ type missingBlob struct {
 	oci.Descriptor
 	repo, image string
 	manifests   []bundle.Manifest // of the image
+	waits       bool              // only images that wait for an unmetered link have it
 }
 
 // predictDownload returns what each site of a class will download. step names the class in the progress.
@@ -68,6 +70,9 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 			return download{}, fmt.Errorf("delta for %s of %s: %w", blob.Digest, blob.image, err)
 		}
 		d.bytes += bytes
+		if blob.waits {
+			d.waiting += bytes
+		}
 		if reason := cost.FindWholeReason(blob.Size, bytes, result); reason != "" {
 			isChunked := slices.ContainsFunc(blob.manifests, func(m bundle.Manifest) bool { return cost.IsChunked(m.Body, blob.Digest) })
 			layer := admin.WholeLayer{Image: blob.image, Digest: blob.Digest, Size: blob.Size, Bytes: bytes, Reason: reason}
@@ -96,6 +101,7 @@ func beginBlob(ctx context.Context, class string, size, done, total int64) func(
 // listMissingBlobs returns each blob once that the sites of a class want, and that is not in has.
 func (r *run) listMissingBlobs(ctx context.Context, class *fleet.ReceiverClass, has map[digest.Digest]bool) (missing []missingBlob, _ error) {
 	isListed := map[digest.Digest]bool{}
+	isImmediate := map[digest.Digest]bool{}
 	for i, entries := range class.Wanted {
 		for _, entry := range entries {
 			content, err := r.collectWanted(ctx, r.images[i].Name, entry)
@@ -104,12 +110,17 @@ func (r *run) listMissingBlobs(ctx context.Context, class *fleet.ReceiverClass, 
 			}
 			supplied := slices.DeleteFunc(slices.Clone(content.Optional), func(b oci.Descriptor) bool { return !r.isAtCentre(ctx, b.Digest) })
 			for _, blob := range slices.Concat(content.Blobs, supplied) {
+				isImmediate[blob.Digest] = isImmediate[blob.Digest] || !class.Waits[i]
 				if !has[blob.Digest] && !isListed[blob.Digest] {
 					isListed[blob.Digest] = true
-					missing = append(missing, missingBlob{blob, entry.Repo, r.images[i].Name, content.Manifests})
+					missing = append(missing, missingBlob{Descriptor: blob, repo: entry.Repo, image: r.images[i].Name, manifests: content.Manifests})
 				}
 			}
 		}
+	}
+
+	for i := range missing {
+		missing[i].waits = !isImmediate[missing[i].Digest]
 	}
 	return missing, nil
 }

@@ -24,9 +24,9 @@ const (
 
 // groupKey is equal for classes that differ only in what does not concern the forecast, such as other repositories.
 type groupKey struct {
-	have, platforms string
-	size, bytes     int64
-	isKnown         bool
+	have, platforms      string
+	size, bytes, waiting int64
+	isKnown              bool
 }
 
 // tally builds an admin.Forecast from one class after another.
@@ -41,15 +41,16 @@ func newTally() *tally {
 }
 
 func (t *tally) addClass(class *fleet.ReceiverClass, have []admin.ForecastImage, d download) {
-	key := groupKey{have: fmt.Sprint(have), platforms: fmt.Sprint(d.platforms), size: d.size, bytes: d.bytes, isKnown: class.IsKnown}
+	key := groupKey{have: fmt.Sprint(have), platforms: fmt.Sprint(d.platforms), size: d.size, bytes: d.bytes, waiting: d.waiting, isKnown: class.IsKnown}
 	group, exists := t.groups[key]
 	if !exists {
 		group = admin.ForecastGroup{
 			Have: have[:min(len(have), maxHave)], HaveCount: len(have), IsUnknown: !class.IsKnown, Platforms: d.platforms, Size: d.size, Bytes: d.bytes,
+			WaitingBytes: d.waiting,
 		}
 	}
 	for _, site := range class.Sites {
-		limits := compareWithLimits(d.bytes, site)
+		limits := compareWithLimits(d.bytes-d.waiting, site)
 		group.ForecastLimits = combineLimits(group.ForecastLimits, limits)
 		t.sum.ForecastLimits = combineLimits(t.sum.ForecastLimits, limits)
 		group.Names = append(group.Names, site.Name)
@@ -62,6 +63,7 @@ func (t *tally) addClass(class *fleet.ReceiverClass, have []admin.ForecastImage,
 	t.sum.Sites += sites
 	t.sum.Size += int64(sites) * d.size
 	t.sum.Bytes += int64(sites) * d.bytes
+	t.sum.WaitingBytes += int64(sites) * d.waiting
 	for _, layer := range d.whole {
 		layer.Sites = sites
 		layer.Bytes *= int64(sites)
@@ -85,11 +87,21 @@ func compareWithLimits(bytes int64, site fleet.ReceiverSite) (limits admin.Forec
 		return limits
 	}
 	days := 1.0
-	if budget := float64(site.Settings.Budget); budget > 0 {
-		limits.BudgetPercent = 100 * float64(bytes) / budget
-		days = math.Ceil((min(float64(site.UsedToday), budget) + float64(bytes)) / budget)
-		if days > 1 {
+	budget := site.Settings.PeriodBudget()
+	isOver := bytes > budget-site.Used
+	switch {
+	case site.Settings.MonthlyBudget > 0:
+		limits.MonthlyBudgetPercent = 100 * float64(bytes) / float64(budget)
+		if isOver {
+			limits.OverMonthlyBudget = 1
+		}
+	case budget > 0:
+		limits.BudgetPercent = 100 * float64(bytes) / float64(budget)
+		if isOver { // only its last day may use the whole budget
 			limits.OverBudget = 1
+			bulk := site.Settings.BulkBudget()
+			afterToday := bytes - max(bulk-site.Used, 0)
+			days = 2 + math.Ceil(float64(max(afterToday-budget, 0))/float64(bulk))
 		}
 	}
 	if rate := float64(site.Settings.Rate); rate > 0 {
@@ -108,6 +120,7 @@ func compareWithLimits(bytes int64, site fleet.ReceiverSite) (limits admin.Forec
 func combineLimits(a, b admin.ForecastLimits) admin.ForecastLimits {
 	return admin.ForecastLimits{
 		BudgetPercent: max(a.BudgetPercent, b.BudgetPercent), OverBudget: a.OverBudget + b.OverBudget,
+		MonthlyBudgetPercent: max(a.MonthlyBudgetPercent, b.MonthlyBudgetPercent), OverMonthlyBudget: a.OverMonthlyBudget + b.OverMonthlyBudget,
 		Days: max(a.Days, b.Days), Duration: max(a.Duration, b.Duration),
 	}
 }

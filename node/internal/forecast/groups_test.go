@@ -22,11 +22,16 @@ func TestCompareWithLimits(t *testing.T) {
 		"all of the budget":      {1000, 0, sitelist.Settings{Budget: 1000}, admin.ForecastLimits{BudgetPercent: 100}},
 		"more than is left":      {500, 600, sitelist.Settings{Budget: 1000}, admin.ForecastLimits{BudgetPercent: 50, OverBudget: 1, Days: 2}},
 		"clients have overspent": {2500, 9000, sitelist.Settings{Budget: 1000}, admin.ForecastLimits{BudgetPercent: 250, OverBudget: 1, Days: 4}},
-		"a rate":                 {61_000, 0, sitelist.Settings{Rate: 1000}, admin.ForecastLimits{Duration: 61 * time.Second}},
-		"a rate and a window":    {9_000_000, 0, sitelist.Settings{Rate: 1000, Window: "01:00-02:00"}, admin.ForecastLimits{Duration: 150 * time.Minute, Days: 3}},
-		"an absurd size":         {math.MaxInt64, 0, sitelist.Settings{Rate: 1000}, admin.ForecastLimits{Duration: maxDuration, Days: 36500}},
+		"the last tenth is kept": {1950, 0, sitelist.Settings{Budget: 1000}, admin.ForecastLimits{BudgetPercent: 195, OverBudget: 1, Days: 3}},
+		"the rest of a month":    {400, 600, sitelist.Settings{}.WithMonthlyBudget(1000, 1), admin.ForecastLimits{MonthlyBudgetPercent: 40}},
+		"more than that": {
+			500, 600, sitelist.Settings{}.WithMonthlyBudget(1000, 1), admin.ForecastLimits{MonthlyBudgetPercent: 50, OverMonthlyBudget: 1},
+		},
+		"a rate":              {61_000, 0, sitelist.Settings{Rate: 1000}, admin.ForecastLimits{Duration: 61 * time.Second}},
+		"a rate and a window": {9_000_000, 0, sitelist.Settings{Rate: 1000, Window: "01:00-02:00"}, admin.ForecastLimits{Duration: 150 * time.Minute, Days: 3}},
+		"an absurd size":      {math.MaxInt64, 0, sitelist.Settings{Rate: 1000}, admin.ForecastLimits{Duration: maxDuration, Days: 36500}},
 	} {
-		if got := compareWithLimits(c.bytes, fleet.ReceiverSite{Settings: c.settings, UsedToday: c.used}); got != c.want {
+		if got := compareWithLimits(c.bytes, fleet.ReceiverSite{Settings: c.settings, Used: c.used}); got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
 		}
 	}

@@ -73,7 +73,7 @@ func printForecast(out io.Writer, forecast admin.Forecast) error {
 		fmt.Fprintln(w, "SITES\tCURRENT\tFULL SIZE\tDOWNLOAD\tBUDGET AND TIME")
 	}
 	for _, g := range forecast.Groups {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", describeGroupSites(g), describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes), describeLimits(g.ForecastLimits, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", describeGroupSites(g), describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes)+describeWaitingBytes(g.WaitingBytes), describeLimits(g.ForecastLimits, "-"))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -96,7 +96,7 @@ func describeForecastTotal(forecast admin.Forecast) string {
 	if forecast.Size > 0 {
 		text = cli.FormatSize(forecast.Bytes) + " to download " + admin.DescribeSaving(forecast.Bytes, forecast.Size)
 	}
-	text += " for " + cli.Pluralize(forecast.Sites, "site")
+	text += " for " + cli.Pluralize(forecast.Sites, "site") + describeWaitingBytes(forecast.WaitingBytes)
 
 	if limits := describeLimits(forecast.ForecastLimits, ""); limits != "" {
 		text += "; " + limits
@@ -105,6 +105,13 @@ func describeForecastTotal(forecast admin.Forecast) string {
 		text += "; the table is per site"
 	}
 	return text
+}
+
+func describeWaitingBytes(bytes int64) string {
+	if bytes == 0 {
+		return ""
+	}
+	return ", of which " + cli.FormatSize(bytes) + " waits for an unmetered link"
 }
 
 // describeHave returns a text such as "pos/pay:v1, pos/till:v1 for linux/arm64".
@@ -137,6 +144,9 @@ func describeLimits(l admin.ForecastLimits, none string) string {
 	if l.BudgetPercent > 0 {
 		parts = append(parts, admin.FormatPercent(l.BudgetPercent)+" of the daily budget")
 	}
+	if l.MonthlyBudgetPercent > 0 {
+		parts = append(parts, admin.FormatPercent(l.MonthlyBudgetPercent)+" of the monthly budget")
+	}
 	if l.Duration > 0 {
 		parts = append(parts, l.Duration.String()+" at the rate limit")
 	}
@@ -149,6 +159,9 @@ func describeLimits(l admin.ForecastLimits, none string) string {
 	text := "up to " + strings.Join(parts, ", ")
 	if l.OverBudget > 0 {
 		text += "; over today's budget at " + cli.Pluralize(l.OverBudget, "site")
+	}
+	if l.OverMonthlyBudget > 0 {
+		text += "; over this month's budget at " + cli.Pluralize(l.OverMonthlyBudget, "site")
 	}
 	return text
 }

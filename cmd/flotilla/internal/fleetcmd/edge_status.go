@@ -22,13 +22,13 @@ func edgeStatusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "At a site: show whether it has its images, and today's traffic with the centre",
 		Long: `Show whether a site has the images that are pinned for it, which are missing and why, and
-its limits. The line "today" counts the bytes exchanged with the centre since midnight.
+its limits. The line "today" counts the bytes exchanged with the centre on a metered link.
 Run the command at the site; it works while the centre cannot be reached.
 At an air-gapped site, it checks the images of the imported bundles.
 
-The exit code is 0 if the site is complete, staged, copying, or waiting for its window
-or budget. It is 1 in any other state, and while a pinned tag cannot be pulled, such as
-one whose image is blocked.`,
+The exit code is 0 if the site is complete, staged, copying, or waiting for its window,
+its budget or an unmetered link. It is 1 in any other state, and while a pinned tag cannot be
+pulled, such as one whose image is blocked.`,
 	}
 	return frame.ReportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, checkEdgeStatus)
 }
@@ -80,6 +80,10 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		row("contact", describeEdgeContact(s))
 		row("tags", fmt.Sprintf("%d of %d desired tags are in sync", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
 		row("today", describeEdgeUsage(s))
+		row("this month", describeMonthlyUsage(s))
+		if s.Link.Unmetered {
+			row("link", describeLink(s.Link)+"; the window, the rate and the budget do not apply")
+		}
 		row("disk", fmt.Sprintf("%s free of %s", cli.FormatSize(s.Report.Disk.Free), cli.FormatSize(s.Report.Disk.Total)))
 	}
 	for _, line := range frame.DescribeLeavingTags(s.Report) {
@@ -117,10 +121,11 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 // describeWait returns what keeps an image from being complete, or "" if its bytes are simply arriving.
 func describeWait(image sitelist.IncompleteImage) string {
 	meanings := map[sitelist.Reason]string{
-		sitelist.ReasonWindow: "the download window is closed",
-		sitelist.ReasonBudget: "today's download budget is used up",
-		sitelist.ReasonHeld:   "a safety check has stopped the change",
-		sitelist.ReasonStaged: "downloaded; switches after flotilla edge resume",
+		sitelist.ReasonWindow:  "the download window is closed",
+		sitelist.ReasonBudget:  "too little of the download budget is left",
+		sitelist.ReasonMetered: "waits for an unmetered link",
+		sitelist.ReasonHeld:    "a safety check has stopped the change",
+		sitelist.ReasonStaged:  "downloaded; switches after flotilla edge resume",
 	}
 	if meaning, needsWords := meanings[image.Reason]; needsWords {
 		return fmt.Sprintf("%s (%s)", image.Reason, meaning)
@@ -142,12 +147,20 @@ func describeEdgeContact(s admin.EdgeStatus) string {
 	return fmt.Sprintf("%s UTC; node %s %s", s.LastContact.UTC().Format(time.DateTime), s.Poller, how)
 }
 
+func describeMonthlyUsage(s admin.EdgeStatus) string {
+	if s.ByBundles || s.Settings.MonthlyBudget == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s of a budget of %s, which is renewed on day %d",
+		cli.FormatSize(s.Report.BytesThisMonth), cli.FormatSize(s.Settings.MonthlyBudget), s.Settings.BudgetDay)
+}
+
 func describeEdgeUsage(s admin.EdgeStatus) string {
 	if s.ByBundles {
 		return ""
 	}
 	text := cli.FormatSize(s.Report.BytesToday)
-	if s.Settings.Budget > 0 {
+	if s.Settings.Budget > 0 && s.Settings.MonthlyBudget == 0 {
 		text += " of a budget of " + cli.FormatSize(s.Settings.Budget)
 	}
 	if s.Settings.Rate > 0 {

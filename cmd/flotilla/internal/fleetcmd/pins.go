@@ -102,6 +102,7 @@ func pinAddCommand() *cobra.Command {
 	var f pinFlags
 	var confirm cli.Confirmation
 	var copies, newest int
+	var wait time.Duration
 	var together, isStrict, asJSON bool
 	var platforms, attachments []string
 	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: cli.NoArguments}
@@ -126,6 +127,8 @@ func pinAddCommand() *cobra.Command {
 				Together:    frame.IfGiven(c, "together", together),
 				Attachments: frame.ListIfGiven(c, "attachments", attachments),
 				Names:       frame.IfGiven(c, "images", f.pin.Names),
+
+				WaitForUnmetered: frame.IfGiven(c, "wait-for-unmetered", wait),
 			}
 			proposal := proposeSitePin(f.sitePin(), edit)
 			edit.AllowsIncomplete = c.Flags().Changed("strict") && !isStrict
@@ -173,6 +176,8 @@ and on a terminal asks for confirmation.
 	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, "+
 		"and always the highest version and the highest without a suffix (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin atomically, once the site has downloaded all their images")
+	cli.AddDurationFlag(c.Flags(), &wait, "wait-for-unmetered", 0,
+		"with --site: download the images only on an unmetered link, or on any link after this time, such as 30d; see flotilla edge link")
 	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked (default: only if one is absent, and sites would lose tags)")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
 	c.Example = `  flotilla pin add --zone lisbon --repo 'base/**' --copies 2

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
@@ -34,6 +36,8 @@ func checkPinTarget(c *cobra.Command, p admin.Pin, sites admin.SiteSelector) err
 		return nil
 	case isGiven("label") || isGiven("newest") || isGiven("together"):
 		return cli.NewUsageError(errors.New("--label, --newest and --together need --site; --site '*' selects all names"))
+	case isGiven("wait-for-unmetered"):
+		return cli.NewUsageError(errors.New("--wait-for-unmetered needs --site"))
 	case isGiven("attachments"):
 		return cli.NewUsageError(errors.New("--attachments needs --site: a pin for a zone always includes all attachments"))
 	case p.Zone == "" || p.Repo+p.List == "":
@@ -78,7 +82,12 @@ func printAllPins(out io.Writer, all allPins) error {
 		fmt.Fprintln(out)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SITES\tLABELS\tREPOSITORIES\tTAGS\tNEWEST ONLY\tATOMIC\tPLATFORMS\tATTACHMENTS")
+	header := "SITES\tLABELS\tREPOSITORIES\tTAGS\tNEWEST ONLY\tATOMIC\tPLATFORMS\tATTACHMENTS"
+	hasWaits := slices.ContainsFunc(all.SitePins, func(p admin.SitePin) bool { return p.WaitForUnmetered > 0 })
+	if hasWaits {
+		header += "\tWAIT FOR UNMETERED"
+	}
+	fmt.Fprintln(w, header)
 	for _, p := range all.SitePins {
 		newest, together := "-", "no"
 		if p.Newest > 0 {
@@ -90,9 +99,15 @@ func printAllPins(out io.Writer, all allPins) error {
 		if p.List != "" {
 			p.Repo, p.Tag = describeList(p.List, p.Names)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+		var wait string
+		if p.WaitForUnmetered > 0 {
+			wait = "\t" + settings.FormatDuration(p.WaitForUnmetered)
+		} else if hasWaits {
+			wait = "\t-"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n",
 			p.Site, cmp.Or(strings.Join(p.Labels, ","), "-"), p.Repo, cmp.Or(p.Tag, "*"), newest, together, cmp.Or(strings.Join(p.Platforms, ","), "all"),
-			cmp.Or(strings.Join(p.Attachments, ","), "all"))
+			cmp.Or(strings.Join(p.Attachments, ","), "all"), wait)
 	}
 	return w.Flush()
 }
