@@ -117,6 +117,9 @@ func TestCentreNamesSitesThatIgnoreLinkRules(t *testing.T) {
 			}
 		}
 		h.noted(0, "ignores --wait-for-unmetered", true)
+		if status := h.administer(http.MethodGet, "status", ""); !strings.Contains(string(status), "budget: 1 (shop-1)") {
+			t.Errorf("the status does not name the site: %s", status)
+		}
 
 		var site admin.SiteDetails
 		if err := json.Unmarshal(h.administer(http.MethodGet, "sites/shop-1", ""), &site); err != nil {

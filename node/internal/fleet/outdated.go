@@ -3,6 +3,7 @@ package fleet
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/window"
@@ -37,23 +38,32 @@ func (c *SiteClass) ListOutdatedSites() (names []string) {
 	return names
 }
 
-// ListOutdated returns the names of all sites whose version is outside the support window.
-func (c *Centre) ListOutdated() []string {
+// ListOutdated returns the names of all sites whose version is outside the support window, or cannot obey their link rules.
+func (c *Centre) ListOutdated() (names []string) {
 	views, _ := c.viewSites(c.published.Load().evaluation, admin.SiteSelector{Site: "*"}) // requests report the error
-	return listOutdated(views)
+	for _, v := range views {
+		if v.isOutdated() || v.ignoresLinkRules() {
+			names = append(names, v.site.name)
+		}
+	}
+	return names
 }
 
-// OutdatedWarnings returns the lines for flotilla status about those sites, and about the sites that cannot obey their link
-// rules. It only counts them, because every account may read it.
-func (c *Centre) OutdatedWarnings() (lines []string) {
+// OutdatedWarnings returns the line for flotilla status about those sites. It only counts them, because every account
+// may read it.
+func (c *Centre) OutdatedWarnings() []string {
+	var counts []string
 	views, _ := c.viewSites(c.published.Load().evaluation, admin.SiteSelector{Site: "*"}) // requests report the error
 	if n := len(listOutdated(views)); n > 0 {
-		lines = append(lines, fmt.Sprintf("sites that run a version before %s: %d", window.PreviousVersion, n))
+		counts = append(counts, fmt.Sprintf("sites that run a version before %s: %d", window.PreviousVersion, n))
 	}
 
 	ignoring := slices.DeleteFunc(views, func(v siteView) bool { return !v.ignoresLinkRules() })
 	if n := len(ignoring); n > 0 {
-		lines = append(lines, fmt.Sprintf("sites whose version ignores --wait-for-unmetered or a monthly budget: %d", n))
+		counts = append(counts, fmt.Sprintf("sites whose version ignores --wait-for-unmetered or a monthly budget: %d", n))
 	}
-	return lines
+	if len(counts) == 0 {
+		return nil
+	}
+	return []string{strings.Join(counts, "; ")}
 }

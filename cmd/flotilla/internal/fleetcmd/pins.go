@@ -119,6 +119,11 @@ func pinAddCommand() *cobra.Command {
 				return err
 			}
 		}
+		if wait != 0 {
+			if err := requireLinkRules(c.Context(), r.Client(), "--wait-for-unmetered"); err != nil {
+				return err
+			}
+		}
 		change := cli.Proposal[admin.PinChange]{Preview: "The pin " + name + " would be saved."}
 		if f.isForSites() {
 			edit := admin.SitePinEdit{
