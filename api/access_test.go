@@ -201,6 +201,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"vulnerabilities, which this node cannot list", "GET", "/flotilla/v1/vulnerabilities", 400, 400, 400, 400, login},
 			{"broken images, which this node cannot list", "GET", "/flotilla/v1/broken", 400, denied, denied, denied, login},
 			{"the status of a site, which this node is not", "GET", "/flotilla/v1/edge/status", 400, denied, denied, denied, login},
+			{"the link of a site", "GET", "/flotilla/v1/edge/link", 400, denied, denied, denied, login},
+			{"a change of that link", "PUT", "/flotilla/v1/edge/link", 400, denied, denied, denied, login},
 			{"a forecast, which this node cannot make", "GET", "/flotilla/v1/site-forecast?image=app:v1", 400, denied, denied, denied, login},
 			{"a check of a list without images", "POST", "/flotilla/v1/pins/check", 400, denied, denied, denied, login},
 			{"a rollback", "POST", "/flotilla/v1/broken/rollback", 400, denied, denied, denied, login},

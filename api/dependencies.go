@@ -175,8 +175,8 @@ type SiteServer interface {
 	// Enrol registers a site's secret, if its token allows that.
 	Enrol(ctx context.Context, request sitelist.EnrolRequest) (sitelist.EnrolResponse, error)
 	// AwaitListOrDirectives returns the site's list, or its difference from the list have, as JSON in gzip. It
-	// returns nil if, after wait, the hashes of the list and of the directives are still those of the site.
-	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
+	// returns nil if, after wait, the hashes of the list, the directives and the link rules are still those of the site.
+	AwaitListOrDirectives(ctx context.Context, site, have, directives, linkRules string, wait time.Duration) ([]byte, error)
 	// RecordReport takes a valid report.
 	RecordReport(site string, report sitelist.Report) error
 	// WatchSite returns a channel that is closed when the site is changed or removed.

@@ -221,6 +221,10 @@ type EdgeSite interface {
 	EdgeStatus(ctx context.Context) (admin.EdgeStatus, error)
 	// SummarizeEdge is EdgeStatus without its slow checks.
 	SummarizeEdge(ctx context.Context) (admin.EdgeStatus, error)
+	// ReadLink returns what the site was told about its link.
+	ReadLink(ctx context.Context) (admin.EdgeLink, error)
+	// SetLink begins, renews or ends the lease of an unmetered link. isRepeated says that the kind of link is as before.
+	SetLink(ctx context.Context, actor string, change admin.EdgeLinkChange) (_ admin.EdgeLink, isRepeated bool, _ error)
 	// CheckCentreAccess returns nil if repo does not come from a centre, or that cannot be asked.
 	CheckCentreAccess(ctx context.Context, repo string) *admin.CentreAccess
 	// CheckStocked returns nil if this mesh is a site that holds its images.

@@ -192,7 +192,7 @@ func listManagementAccess() []accessRows {
 	return []accessRows{
 		{needs: anyOf{mayAudit, inOpenMesh}, requests: inAdminAPI(
 			"GET /quotas", "GET /retention", "GET /blocks", "GET /pins", "GET /pins/status", "GET /upstreams", "GET /syncs", "GET /syncs/status",
-			"GET /edge/status", "GET /webhooks", "GET /webhooks/status",
+			"GET /edge/status", "GET /edge/link", "GET /webhooks", "GET /webhooks/status",
 		)},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(
 			"GET /secrets", "GET /broken", "GET /gc", "GET /statehash", "GET /bucket", "GET /bucket/blobs", "GET /bundles/inventory", "GET /bundles/trust",
@@ -208,7 +208,7 @@ func listManagementAccess() []accessRows {
 			"POST /bundles/export", "POST /bundles/import", "POST /bundles/key", "PUT /bundles/trust", "DELETE /bundles/trust",
 			"PUT /accounts/{account}/groups", "PUT /accounts/{account}/admin", "DELETE /accounts/{account}/admin", "DELETE /accounts/{account}/passwords",
 			"POST /blocked-names", "DELETE /blocked-names", "POST /released-names", "POST /teams", "DELETE /teams/{team=absent}", "PUT /policy invalid",
-			"POST /pins", "DELETE /pins", "POST /pins/check",
+			"POST /pins", "DELETE /pins", "POST /pins/check", "PUT /edge/link",
 			"POST /sites", "PATCH /sites", "DELETE /sites/{site}", "POST /site-losses", "POST /site-inventory", "POST /site-pause", "POST /site-resume",
 			"PATCH /site-trust", "POST /site-tokens", "DELETE /site-tokens/{token}", "POST /site-pins", "DELETE /site-pins",
 			"POST /upstreams", "PATCH /upstreams", "DELETE /upstreams", "PUT /upstreams/offline", "DELETE /upstreams/offline",

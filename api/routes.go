@@ -240,6 +240,7 @@ func (s *server) listAdminRoutes() []routeRow {
 			"PATCH": s.requireAdmin(s.editSync), "DELETE": s.requireAdmin(s.removeSync),
 		}},
 		{"status", "/flotilla/v1/edge/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getEdgeStatus)}},
+		{"admin", "/flotilla/v1/edge/link", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getEdgeLink), "PUT": s.requireAdmin(s.setEdgeLink)}},
 		{"admin", "/flotilla/v1/syncs/run", methodHandlers{"POST": s.requireAdmin(s.runSync)}},
 		{"status", "/flotilla/v1/syncs/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getSyncStatus)}},
 		{"admin", "/flotilla/v1/webhooks", methodHandlers{

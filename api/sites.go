@@ -167,13 +167,17 @@ func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site strin
 	if directives != "" && !sitelist.IsDirectivesHash(directives) {
 		return oci.ErrUnsupported.Because("directives must be the hash of a site's directives")
 	}
+	linkRules := query.Get(sitelist.LinkRulesParameter)
+	if linkRules != "" && !sitelist.IsLinkRulesHash(linkRules) {
+		return oci.ErrUnsupported.Because("link must be the hash of a site's link rules")
+	}
 	if err := s.sitePolls.acquire(site, "polls"); err != nil {
 		w.Header().Set("Connection", "close") // a load balancer may give the next connection to a node with room
 		return err
 	}
 	defer s.sitePolls.release(site)
 	disableKeepAlive(r.Context())
-	compressed, err := s.Fleet.AwaitListOrDirectives(r.Context(), site, have, directives, min(wait, sitelist.MaxWait))
+	compressed, err := s.Fleet.AwaitListOrDirectives(r.Context(), site, have, directives, linkRules, min(wait, sitelist.MaxWait))
 	if err := cmp.Or(s.Auth.Enter(requestStateFrom(r).principal), err); err != nil { // the site may have been revoked meanwhile
 		return s.addAuthChallenge(w, r, err)
 	}

@@ -48,12 +48,16 @@ func (c *Catalog) checkFeatureLevel(cmd *wire.Command) error {
 		}
 	}
 
-	need := state.Needs(cmd)
-	if c.Level() >= need {
+	return c.CheckLevel(state.Needs(cmd), "this operation")
+}
+
+// CheckLevel returns ErrUnsupported while the local replica lists members below the level that a feature needs.
+func (c *Catalog) CheckLevel(level uint32, feature string) error {
+	if c.Level() >= level {
 		return nil
 	}
-	return oci.ErrUnsupported.Because("this operation needs feature level %d on every member: upgrade %s, "+
-		"or restart without --feature-level", need, c.nameMembersBelow(need))
+	return oci.ErrUnsupported.Because("%s needs feature level %d on every member: upgrade %s, "+
+		"or restart without --feature-level", feature, level, c.nameMembersBelow(level))
 }
 
 // confirmFeatureLevel is checkFeatureLevel for the node that sends cmd, because a leader of the previous version could

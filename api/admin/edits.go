@@ -134,6 +134,8 @@ type SitePinEdit struct {
 	Attachments []string  `json:"attachments,omitzero"`
 	Names       *NameList `json:"names,omitempty"`
 
+	WaitForUnmetered *time.Duration `json:"waitForUnmetered,omitempty"`
+
 	// AllowsIncomplete accepts a list that replaces images with absent ones. It is the parameter allow-incomplete.
 	AllowsIncomplete bool `json:"-"`
 }
@@ -143,6 +145,7 @@ func (e SitePinEdit) Apply(p SitePin) SitePin {
 	overwriteList(&p.Platforms, e.Platforms)
 	overwrite(&p.Newest, e.Newest)
 	overwrite(&p.Together, e.Together)
+	overwrite(&p.WaitForUnmetered, e.WaitForUnmetered)
 	overwriteList(&p.Attachments, e.Attachments)
 	overwrite(&p.Names, e.Names)
 	return p

@@ -84,9 +84,12 @@ type SiteEdit struct {
 	Window       *string        `json:"window,omitempty"`
 	TimeZone     *string        `json:"timeZone,omitempty"`
 	Rate         *int64         `json:"rate,omitempty"`
-	Budget       *int64         `json:"budget,omitempty"`
+	Budget       *int64         `json:"budget,omitempty"` // per day; it replaces a monthly budget
 	Every        *time.Duration `json:"every,omitempty"`
 	Grace        *time.Duration `json:"grace,omitempty"`
+
+	MonthlyBudget *int64 `json:"monthlyBudget,omitempty"` // it replaces a daily budget
+	BudgetDay     *int   `json:"budgetDay,omitempty"`     // on which its month begins; the default is 1
 }
 
 // NewSite is the body of POST /flotilla/v1/sites.
@@ -148,7 +151,7 @@ const (
 	SiteUnknown  = "unknown"  // it has not reported yet
 	SiteHeld     = "held"     // it waits for flotilla edge resume
 	SiteFailing  = "failing"  // it cannot become complete without help
-	SiteWaiting  = "waiting"  // it waits for its window, its budget, a bundle, or a named image that the centre lacks
+	SiteWaiting  = "waiting"  // it waits for its window, its budget, an unmetered link, a bundle, or a named image that the centre lacks
 	SiteStaged   = "staged"   // it is paused, and has copied all that it will switch to
 	SiteCopying  = "copying"  // it has not reported the current list as complete
 	SiteEmpty    = "empty"    // no pin selects an image for it
@@ -346,6 +349,8 @@ type SitePin struct {
 	Newest int `json:"newest,omitempty" yaml:"newest,omitempty"`
 	// Together makes a site switch all tags of the pin at once, when it has all their images.
 	Together bool `json:"together,omitempty" yaml:"together,omitempty"`
+	// WaitForUnmetered, unless zero, is how long a site leaves the download of an image to an unmetered link.
+	WaitForUnmetered time.Duration `json:"waitForUnmetered,omitempty" yaml:"waitForUnmetered,omitempty"`
 	// Attachments are the kinds of attachment that travel, such as KindSignature, or only "none". Empty means all.
 	Attachments []string `json:"attachments,omitempty" yaml:"attachments,flow,omitempty"`
 	// List identifies the images in Names, which replace Repo and Tag.
@@ -373,6 +378,9 @@ func (p SitePin) Check() error {
 	}
 	if p.Newest > 0 && p.ListImages() != nil {
 		return oci.ErrUnsupported.Because("only a pin with patterns can select the newest tags")
+	}
+	if wait := p.WaitForUnmetered; wait != 0 && (wait < sitelist.MinUnmeteredWait || wait > sitelist.MaxUnmeteredWait) {
+		return oci.ErrUnsupported.Because("the wait for an unmetered link must be between 1m and 365d, or 0 for none")
 	}
 	kinds := []string{KindSignature, KindAttestation, KindSBOM, KindProvenance, KindOther}
 	for _, kind := range p.Attachments {

@@ -22,7 +22,7 @@ func (Fleet) Enrol(context.Context, sitelist.EnrolRequest) (sitelist.EnrolRespon
 }
 
 // AwaitListOrDirectives implements api.Fleet.
-func (Fleet) AwaitListOrDirectives(context.Context, string, string, string, time.Duration) ([]byte, error) {
+func (Fleet) AwaitListOrDirectives(context.Context, string, string, string, string, time.Duration) ([]byte, error) {
 	return nil, oci.ErrUnsupported
 }
 
@@ -143,6 +143,16 @@ func (EdgeSite) EdgeStatus(context.Context) (admin.EdgeStatus, error) {
 // SummarizeEdge implements api.EdgeSite.
 func (EdgeSite) SummarizeEdge(context.Context) (admin.EdgeStatus, error) {
 	return admin.EdgeStatus{}, oci.ErrUnsupported
+}
+
+// ReadLink implements api.EdgeSite.
+func (EdgeSite) ReadLink(context.Context) (admin.EdgeLink, error) {
+	return admin.EdgeLink{}, oci.ErrUnsupported
+}
+
+// SetLink implements api.EdgeSite.
+func (EdgeSite) SetLink(context.Context, string, admin.EdgeLinkChange) (admin.EdgeLink, bool, error) {
+	return admin.EdgeLink{}, false, oci.ErrUnsupported
 }
 
 // CheckCentreAccess implements api.EdgeSite.

@@ -301,6 +301,7 @@ func listEdgeOperations() []operation {
 		{"GET /edge/list", "pollSiteList", forSites, "Wait for a change of the site's list", params{
 			textParam(sitelist.HaveParameter, "The hash of the newest list that the site has."),
 			textParam(sitelist.DirectivesParameter, "The hash of the directives that the site has."),
+			textParam(sitelist.LinkRulesParameter, "The hash of the waits and the monthly budget that the site has."),
 			textParam(sitelist.WaitParameter, "How long to wait, such as 50s."),
 		}, nil, 200, orNoContent{sitelist.List{}}},
 		{"POST /edge/manifests", "getSiteManifests", forSites, "Get many manifests in one response", nil,
@@ -308,6 +309,9 @@ func listEdgeOperations() []operation {
 		{"PUT /edge/report", "putSiteReport", forSites, "Report the site's state; a 200 asks for use.images", nil, sitelist.Report{}, 204, nil},
 		{"GET /edge/status", "getEdgeStatus", forAdminsUnlessOpen, "Show how this mesh follows its centre; 404 if it is no site",
 			params{textParam("repo", "A repository about which the site asks its centre whether it may pull from it.")}, nil, 200, admin.EdgeStatus{}},
+		{"GET /edge/link", "getEdgeLink", forAdminsUnlessOpen, "Show whether this site's link counts as unmetered", nil, nil, 200, admin.EdgeLink{}},
+		{"PUT /edge/link", "setEdgeLink", forAdmins, "Tell this site that its link is metered, or unmetered for some time", nil,
+			admin.EdgeLinkChange{}, 200, admin.EdgeLink{}},
 	}
 }
 

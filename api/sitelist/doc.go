@@ -9,6 +9,7 @@
 //	diff.go       the difference between two lists
 //	manifests.go  the manifests that come with a difference, or many in one response
 //	settings.go   when and how fast a site copies
+//	link.go       waits for an unmetered link, and budgets by the month
 //	grace.go      how long a site serves tags that have left its list
 //	lineage.go    whether a list descends from another
 //	directives.go what a centre tells all sites beside their images

@@ -28,7 +28,8 @@ type Reason string
 // The reasons that sites report.
 const (
 	ReasonWindow          Reason = "window"            // the time window is closed
-	ReasonBudget          Reason = "budget"            // today's budget is used up
+	ReasonBudget          Reason = "budget"            // the budget of the day or month is used up
+	ReasonMetered         Reason = "metered"           // the image waits for an unmetered link
 	ReasonDiskFull        Reason = "disk_full"         // the images do not fit
 	ReasonMissingAtCentre Reason = "missing_at_centre" // the centre lists content that it cannot serve
 	ReasonHeld            Reason = "held"              // the list waits for `flotilla edge resume`
@@ -36,6 +37,9 @@ const (
 	ReasonBlocked         Reason = "blocked"           // the list names a blocked image
 	ReasonError           Reason = "error"             // any other failure; Message has the cause
 )
+
+// IsLimit reports whether a rule for the link postpones a download, which then continues by itself.
+func (r Reason) IsLimit() bool { return r == ReasonWindow || r == ReasonBudget || r == ReasonMetered }
 
 // Report is the state of a site. The site is complete if Complete equals the hash of the centre's
 // current list for it.
@@ -86,6 +90,10 @@ type Report struct {
 	LostBlocks []Block `json:"lostBlocks,omitempty"`
 	// Selective says that the site obeys Image.Attachments.
 	Selective bool `json:"selective,omitempty"`
+	// LinkRules says that the site obeys List.Waits and Settings.MonthlyBudget.
+	LinkRules bool `json:"linkRules,omitempty"`
+	// BytesThisMonth is what counts against Settings.MonthlyBudget. It is zero without one.
+	BytesThisMonth int64 `json:"bytesThisMonth,omitempty"`
 	// Running is zero unless machines report to the site. RunningProblems names the first few images and machines that
 	// need attention, for people.
 	Running         RunningSummary `json:"running,omitzero"`
@@ -142,7 +150,7 @@ type IncompleteImage struct {
 	Digest       digest.Digest `json:"digest,omitempty"`
 	MissingBytes int64         `json:"missingBytes,omitempty"`
 	Reason       Reason        `json:"reason,omitempty"`
-	// Served is the image that the tag names at the site. It is empty if the site reports none.
+	// Served is the image that the tag names at the site. It is empty if the site reports none, or does not store it.
 	Served digest.Digest `json:"served,omitempty"`
 	// Delta is like Report.Delta, for the layers of this image.
 	Delta DeltaProgress `json:"delta,omitzero"`
@@ -216,7 +224,7 @@ func (r Report) Check() error {
 		slices.ContainsFunc(r.Blocks, isMalformedMark), len(r.LostBlocks) > maxLostBlocks, CheckBlocks(r.LostBlocks) != nil,
 		slices.ContainsFunc(r.LostBlocks, func(b Block) bool { return len(b.Parts) > 0 }):
 		return errors.New("the report has invalid directives or blocks")
-	case min(int64(r.IncompleteCount), int64(r.RecallCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0,
+	case min(int64(r.IncompleteCount), int64(r.RecallCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.BytesThisMonth, r.Disk.Total, r.Disk.Free) < 0,
 		min(r.Running.Images, r.Running.Held, r.Running.Machines, r.Running.UsingMesh, r.Running.Bypassing, r.Running.Blocked, r.Running.Pending) < 0:
 		return errors.New("the report has a negative number")
 	}

@@ -16,7 +16,7 @@ import (
 
 // A site mirrors its centre as the wildcard upstream. The tags on its list move only when the list
 // says so, and are answered from the metadata: asking the centre would bypass windows and groups. A
-// listed tag of which the site has no version yet is pulled through like any other.
+// listed tag of which the site has no version yet is pulled through, but no pull sets it.
 
 // SiteList knows what site lists have set in this mesh. Its methods read only local state.
 type SiteList interface {

@@ -15,6 +15,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -359,7 +360,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	f.Confirmed = now
 	f.Good = o.u.CheckAfter
 	switch lag {
-	case lagUntilCopied, lagUntilQuorum:
+	case lagUntilCopied, lagUntilQuorum, lagUntilListed:
 		f.Good = min(f.Good, o.m.Pause)
 	case lagUntilPulled: // nothing may be downloading the new image
 		f.Good = 0
@@ -378,7 +379,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 		o.storeLater(ctx, q)
 	case lagUntilPulled:
 		o.startCatchUp(ctx, pendingMove{key, f.Digest}, q.Name)
-	case lagNone:
+	case lagNone, lagUntilListed:
 	}
 	return f, err
 }
@@ -542,7 +543,10 @@ func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
 	p.Manifest.Blobs = nil
 	store := func() error { return nil }
 	if body := p.Body; len(body) > m.Catalog.InlineLimit() {
-		p.Body, store = nil, func() error { return m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)) }
+		p.Body = nil
+		store = func() error {
+			return mesh.IgnoreDownNodes(m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)))
+		}
 	}
 	return metadata.StoreAndCommit(m.Catalog.LogTime, store, store, func(placed time.Time) error {
 		p.Placed = placed

@@ -60,7 +60,7 @@ func TestATagMovesOnlyFromTheImageThatWasReadAndOnlyToAnAllowedOne(t *testing.T)
 		"another move was first":  {stored: "b", read: "a", want: "b", wantErr: errOvertaken},
 		"the same move was first": {stored: "n", read: "a", want: "n"},
 		"a listed tag":            {arrange: list, stored: "a", read: "a", want: "a", wantErr: oci.ErrDenied},
-		"a new listed tag":        {arrange: list, want: "n"},
+		"a new listed tag":        {arrange: list, wantErr: oci.ErrDenied},
 		"a recalled image": {
 			arrange: func(m *loneMirror) {
 				m.ChooseImage = func(repo, tag string, atUpstream digest.Digest) digest.Digest {
@@ -100,7 +100,11 @@ func TestATagMovesOnlyFromTheImageThatWasReadAndOnlyToAnAllowedOne(t *testing.T)
 				m.t.Errorf("the move returns %#v; want %v, as a narrow refusal: %t", err, row.wantErr, row.wantsWarning)
 			}
 			tag, err := m.catalog.TagHere("app", "v1")
-			if err != nil || tag.Digest != m.encodeImage(row.want).Manifest.Digest {
+			var want digest.Digest
+			if row.want != "" {
+				want = m.encodeImage(row.want).Manifest.Digest
+			}
+			if err != nil || tag.Digest != want {
 				m.t.Errorf("the tag names %s, %v; want the image %s", tag.Digest, err, row.want)
 			}
 		})

@@ -18,6 +18,7 @@ func isBookkeeping(key string) bool {
 		"auth/roster", "auth/trust/keys/", "session/", "account-use/", "account-author/", "account-removed/",
 		"apply/", "apply-unreadable/", "block-clock/", "retention-progress/", "running/", "running-days/", "~", "!survive-default",
 		"synced/", "followed/", "upstream-private/", "upstream-deleted/", "edge-usage/", "edge-cost/", "edge-ledger/", "site-pin-versions/",
+		"edge-link/",                            // a timer renews it each minute
 		"summary/", "sent/", "run/", "removed/", // site records
 	)
 }

@@ -48,7 +48,7 @@ func treatmentOf(field string) treatment {
 		return showOrigin
 	case "ca", "keys", "clientCert", "rootCertBundle", "jwks", "trustedRoot":
 		return showFingerprint
-	case "every", "checkAfter", "grace", "keepDeleted", "lifetime", "warnAfter":
+	case "every", "checkAfter", "grace", "keepDeleted", "lifetime", "warnAfter", "waitForUnmetered":
 		return showDuration
 	case "rules", "anonymous", "immutable", "limits", "secrets", "sso", "owner", "robots", "attested", "settings":
 		return showFields

@@ -72,6 +72,8 @@ func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
 		"sitePins.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
 		"sitePins.newest":      {Text: "Hold only this many of the most recently pushed tags of each repository, the highest version, and the highest without a suffix."},
 		"sitePins.together":    {Text: "Switch all tags of the pin atomically, when the site has all their images."},
+
+		"sitePins.waitForUnmetered": {Text: "How long a site leaves the download of an image to an unmetered link, such as 30d."},
 	})
 }
 

@@ -197,6 +197,11 @@ var actions = map[string]action{
 	"meter":      {run: (*world).meterShop},
 	"took-delta": {run: (*world).checkDeltaCrossed},
 
+	"pin-waiting": {run: (*world).addWaitingPin},
+	"link":        {run: (*world).setShopLink},
+	"spend-month": {run: (*world).spendMonthlyBudget},
+	"shop-waits":  {run: (*world).awaitShopWaiting},
+
 	"fill-caches":           {run: (*world).fillCaches},
 	"release-to-full-sites": {run: (*world).releaseToFullSites},
 

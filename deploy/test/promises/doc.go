@@ -155,6 +155,7 @@
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_tag_lists_test.go   what a version range selects at the shop
 //	steps_limits_test.go      a paused shop without budget
+//	steps_metered_test.go     an unmetered link, images that wait for it, and a monthly budget
 //	steps_full_caches_test.go caches at their limits, with which every fourth seed begins
 //	steps_cost_test.go        the forecast and the reported cost of a release
 //	steps_blocks_test.go      blocks, and promise 5

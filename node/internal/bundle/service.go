@@ -81,6 +81,7 @@ type Lists interface {
 // Applier makes the tags follow a site list; edge.Applier implements it.
 type Applier interface {
 	Apply(ctx context.Context, list sitelist.List, opts edge.ApplyOptions) (edge.ApplyResult, error)
+	FindScope(patterns string, list sitelist.List) (string, error)
 	Listed(scope string) (sitelist.List, bool)
 	RecordImport(ctx context.Context, images []sitelist.Image) error
 	MakeRoomForImport(ctx context.Context, bytes int64, images []sitelist.Image, mustSuffice bool) error

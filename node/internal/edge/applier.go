@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -100,8 +101,8 @@ type ApplyOptions struct {
 	AllowOlder bool
 	// DryRun changes nothing. It reports what happens if every image can be completed.
 	DryRun bool
-	// Scope names the series of lists that this one continues: "" for the site's own, or for example the
-	// patterns of a bundle. A list removes only tags that its series has set.
+	// Scope names the series of lists that this one continues: "" for the site's own, or the
+	// result of FindScope. A list removes only tags that its series has set.
 	Scope string
 	// IsBase keeps the list's images beyond droppedTTL, until the next such list of the scope. Behind a
 	// one-way link, all later bundles assume the blobs of the last full one.
@@ -112,6 +113,9 @@ type ApplyOptions struct {
 	// Authorize, if set, is asked just before a tag of repo switches, which can be long after Apply began.
 	// The node has then just caught up with the leader.
 	Authorize func(ctx context.Context, repo string) error
+
+	// namedRepos are the repositories of the list as it has arrived. Its blocks apply there, also to omitted tags.
+	namedRepos []string
 }
 
 // ApplyResult says what applying a list has done.
@@ -135,6 +139,7 @@ type IncompleteTag struct {
 
 	missing  []oci.Descriptor // the blobs behind MissingBytes
 	isRecall bool             // see entry.isRecall
+	hollow   digest.Digest    // see findHollowImage
 }
 
 // errSuperseded ends a pass whose list is no longer the newest.
@@ -152,10 +157,26 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	if list.Base != "" {
 		return ApplyResult{}, oci.ErrUnsupported.Because("the site list is only a difference from another")
 	}
-	if opts.DryRun {
-		return a.preview(ctx, list, opts)
+
+	opts.namedRepos = slices.Collect(maps.Keys(countTags(list)))
+	list, unset, err := a.omitTagsOfCentre(list, opts)
+	if err != nil {
+		return ApplyResult{}, err
 	}
 
+	apply := a.acceptAndRunPass
+	if opts.DryRun {
+		apply = a.preview
+	}
+	result, err := apply(ctx, list, opts)
+	if !result.IsOlder {
+		result.Incomplete = append(result.Incomplete, unset...)
+	}
+	return result, err
+}
+
+// acceptAndRunPass is Apply for a valid list.
+func (a *Applier) acceptAndRunPass(ctx context.Context, list sitelist.List, opts ApplyOptions) (ApplyResult, error) {
 	finishConfirming := a.startConfirming(ctx, list.Images)
 	isOlder, err := a.acceptList(ctx, list, opts, a.cfg.Now())
 	confirmed := finishConfirming()

@@ -251,10 +251,11 @@ func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest)
 
 // poll returns the site's list, or its difference from the list with the hash have. It returns nil if neither
 // the list nor the directives change within wait.
-func (c *centreClient) poll(ctx context.Context, as credentials, have, directives string, wait time.Duration) (list *sitelist.List, err error) {
+func (c *centreClient) poll(ctx context.Context, as credentials, have, directives, linkRules string, wait time.Duration) (list *sitelist.List, err error) {
 	query := url.Values{sitelist.WaitParameter: {wait.String()}, sitelist.DirectivesParameter: {directives}}
 	if have != "" {
 		query.Set(sitelist.HaveParameter, have)
+		query.Set(sitelist.LinkRulesParameter, linkRules)
 	}
 	err = c.call(ctx, http.MethodGet, sitelist.ListPath+"?"+query.Encode(), as, nil, wait, func(r io.Reader) error {
 		decoded, err := sitelist.Decode(r)

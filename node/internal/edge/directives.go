@@ -38,7 +38,7 @@ func (l *ledger) acceptWithDirectives(list sitelist.List, opts ApplyOptions, rea
 	}
 	s := l.Scopes[opts.Scope]
 	if opts.Scope != "" {
-		s.BlockedIn = slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(s.BlockedIn, maps.Keys(countTags(list))))))
+		s.BlockedIn = slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Concat(s.BlockedIn, opts.namedRepos), maps.Keys(countTags(list))))))
 	}
 	if !isBehind {
 		s.DirectivesIndex = list.Index

@@ -7,6 +7,7 @@
 //	applier.go       Applier, its options and its result
 //	accept.go        the order of lists, and the holds after a restore and before a mass removal
 //	lineage.go       lists of a centre that has returned to a disk snapshot
+//	senders.go       a series for each mesh that sends bundles, and the tags that only the centre moves
 //	directives.go    which directives are in force after a list
 //	ledger.go        which tags and images lists have brought
 //	ledger_store.go  the ledger in the mesh's settings
@@ -16,6 +17,9 @@
 //	pass_copy.go     copies one entry with its attachments
 //	pass_confirm.go  waits until images are as durable as pushed ones
 //	pass_rollback.go switches to stored images outside the window and the budget
+//	pass_reserve.go  keeps the last part of the budget for the groups that fit
+//	pass_metered.go  images that wait for an unmetered link, and their deadlines
+//	pass_served.go   tags whose images the site does not store
 //	pass_pause.go    what a paused site keeps as it is, and when it is staged
 //	pass_block.go    the blocks that lists bring, and tags of blocked images
 //	pass_recall.go   the groups that leave a blocked image, and so pass a pause, a hold and the limits
@@ -42,6 +46,7 @@
 //	copy_loop.go           when a pass starts, stops and is repeated
 //	copy_room.go           when old images give way to a list, or to other writes
 //	schedule.go            windows and budgets, by the centre's clock
+//	link_lease.go          the lease during which the link counts as unmetered
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
 //	report_deltas.go       which delta a report shows

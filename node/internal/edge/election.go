@@ -117,7 +117,7 @@ func (s *Site) Run(ctx context.Context) {
 		}
 		if f != nil {
 			for id, state := range peers {
-				f.usage.observe(id, state.Received)
+				f.usage.observe(id, state.Received, s.isUnmetered())
 			}
 		}
 		delay = s.scale(electionInterval)

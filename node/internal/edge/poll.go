@@ -211,7 +211,7 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 		knownHash = sitelist.DivergedHash
 	}
 	began := time.Now()
-	received, err := p.centre.poll(ctx, as, knownHash, p.nameDirectives(have), wait)
+	received, err := p.centre.poll(ctx, as, knownHash, p.nameDirectives(have), have.HashLinkRules(), wait)
 	if err != nil {
 		return false, err
 	}
@@ -224,7 +224,7 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	}
 	list, err := sitelist.Patch(have, *received)
 	if err != nil {
-		if received, err = p.centre.poll(ctx, as, "", p.nameDirectives(have), 0); err != nil || received == nil {
+		if received, err = p.centre.poll(ctx, as, "", p.nameDirectives(have), "", 0); err != nil || received == nil {
 			return false, err
 		}
 		if list, err = sitelist.Patch(have, *received); err != nil {
@@ -250,7 +250,8 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	case isOlder:
 		return false, unusableListError{fmt.Errorf("the centre sends revision %d of the desired tags, but the site already has revision %d", list.Index, have.Index)}
 	}
-	return list.Hash != have.Hash || list.Directed().Hash != have.Directed().Hash, p.recordAnswer(ctx, received.Directives)
+	isChanged = list.Hash != have.Hash || list.Directed().Hash != have.Directed().Hash || list.HashLinkRules() != have.HashLinkRules()
+	return isChanged, p.recordAnswer(ctx, received.Directives)
 }
 
 // recordContact notes that the centre has answered a poll. err is why its list is unusable, or nil.

@@ -29,7 +29,7 @@ func summarizeOutcome(outcome ApplyResult, err error) (sitelist.Reason, string) 
 	if slices.ContainsFunc(outcome.Incomplete, func(tag IncompleteTag) bool { return tag.Message == "" }) {
 		return "", ""
 	}
-	for _, reason := range []sitelist.Reason{sitelist.ReasonDiskFull, sitelist.ReasonMissingAtCentre, sitelist.ReasonError, sitelist.ReasonBlocked, sitelist.ReasonBudget, sitelist.ReasonWindow} {
+	for _, reason := range []sitelist.Reason{sitelist.ReasonDiskFull, sitelist.ReasonMissingAtCentre, sitelist.ReasonError, sitelist.ReasonBlocked, sitelist.ReasonBudget, sitelist.ReasonWindow, sitelist.ReasonMetered} {
 		i := slices.IndexFunc(outcome.Incomplete, func(tag IncompleteTag) bool { return tag.Reason == reason })
 		switch {
 		case i < 0:
@@ -63,6 +63,10 @@ func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
 	report = sitelist.Report{Instance: f.instance, Node: f.cfg.NodeID, Version: f.cfg.Version, Current: hash, BytesToday: f.usedToday(), Disk: f.cfg.Disk().Disk}
 	report.Paused = stored.List.Settings.IsPaused()
 	report.Selective = true
+	report.LinkRules = true
+	if stored.List.Settings.MonthlyBudget > 0 {
+		report.BytesThisMonth = f.usedOfBudget()
+	}
 	report.Identity = identity.hash
 	report.IdentityProblem = identity.problem
 	report.Uptime = time.Since(f.started).Truncate(time.Second)
@@ -97,7 +101,7 @@ func (f *follower) addIncomplete(report *sitelist.Report, outcome ApplyResult) {
 	}
 	const maxListed = 200 // more than fit into a report
 	for _, tag := range outcome.Incomplete[:min(len(outcome.Incomplete), maxListed)] {
-		tag.Served, _ = f.cfg.Applier.readTag(sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}) // "" stands for unknown
+		tag.Served = f.cfg.Applier.readStoredImage(tag)
 		tag.MissingBytes = sumRemaining(tag.missing)
 		tag.Delta = f.findLeadingDelta(tag.missing)
 		report.Incomplete = append(report.Incomplete, tag.IncompleteImage)

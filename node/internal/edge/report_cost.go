@@ -45,7 +45,7 @@ func (c *entryCopy) copyBlob(ctx context.Context, b oci.Descriptor) error {
 // finishUpdate ends the update whose cost is being recorded, unless a later pass will download more of it by itself.
 func (p *pass) finishUpdate(ctx context.Context) {
 	willContinue := slices.ContainsFunc(p.snapshot().Incomplete, func(tag IncompleteTag) bool {
-		return tag.Reason == sitelist.ReasonWindow || tag.Reason == sitelist.ReasonBudget || (tag.Reason == sitelist.ReasonError && tag.MissingBytes > 0)
+		return tag.Reason.IsLimit() || (tag.Reason == sitelist.ReasonError && tag.MissingBytes > 0)
 	})
 	if p.costs != nil && !willContinue {
 		p.costs.FinishUpdate(ctx, p.list.Hash)

@@ -127,6 +127,7 @@ type Site struct {
 	started  time.Time // of instance
 	clock    *centreClock
 	record   settings.Cache[centreRecord]
+	lease    leaseWatch
 
 	wakeElection chan struct{}
 
@@ -186,7 +187,7 @@ func (s *Site) newFollower(via route) *follower {
 	f.centre = newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	f.usage = newUsageMeter(s.cfg.Settings)
 	f.costs = s.newCostRecorder()
-	f.usage.observe(s.cfg.NodeID, f.receivedHere())
+	f.usage.observe(s.cfg.NodeID, f.receivedHere(), s.isUnmetered())
 	f.wait = sitelist.DefaultWait
 	return f
 }

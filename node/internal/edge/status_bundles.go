@@ -39,7 +39,8 @@ func (a *Applier) inspectList(ctx context.Context, scopeName string, isThorough 
 		}
 		if err := p.inspectEntry(ctx, e, wasComplete); err != nil {
 			tag := describeIncomplete(e.Image, e.missingBytes(), err)
-			tag.Served, _ = a.readTag(e.Name()) // "" stands for unknown
+			tag.hollow = p.findHollowImage(ctx, e)
+			tag.Served = a.readStoredImage(tag)
 			outcome.Incomplete, report.Incomplete = append(outcome.Incomplete, tag), append(report.Incomplete, tag.IncompleteImage)
 			report.MissingBytes += tag.MissingBytes
 		}

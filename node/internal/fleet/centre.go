@@ -28,6 +28,7 @@ type Catalog interface {
 	Members() []metadata.Member
 	Status() metadata.Status
 	Sync(ctx context.Context) error
+	CheckLevel(level uint32, feature string) error
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	ViewTags(fn func(*metadata.TagView) error) error

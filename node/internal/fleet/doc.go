@@ -5,6 +5,7 @@
 //	directory.go  the records of sites, tokens and summaries, decoded and in memory
 //	sites.go      adding, changing, resuming and removing sites
 //	pause.go      pausing sites, and whether they obey
+//	link_rules.go waits for an unmetered link, monthly budgets, and the sites that cannot obey them
 //	outdated.go   sites whose version is outside the support window
 //	tokens.go     reusable tokens
 //	enrol.go      enrolment, in batches

@@ -176,7 +176,7 @@ func (v siteView) judgeReport() (state, why string) {
 		return admin.SiteCopying, outdated
 	case sitelist.ReasonHeld:
 		return admin.SiteHeld, cmp.Or(report.Message, why)
-	case sitelist.ReasonWindow, sitelist.ReasonBudget:
+	case sitelist.ReasonWindow, sitelist.ReasonBudget, sitelist.ReasonMetered:
 		why = cmp.Or(report.Message, why)
 		if !v.isReportCurrent() { // the list may have new limits
 			why = outdated + "; last reported: " + why
@@ -247,6 +247,9 @@ func (v siteView) describe() admin.Site {
 	}
 	if v.isOutdated() {
 		s.Why = strings.TrimPrefix(s.Why+"; its version "+s.Report.Version+" is outdated: upgrade it", "; ")
+	}
+	if v.ignoresLinkRules() {
+		s.Why = strings.TrimPrefix(s.Why+"; its version "+ignoredLinkRules+": upgrade it", "; ")
 	}
 	s.Trust, s.TrustWhy = v.trust()
 	s.Outdated = !s.Reported.IsZero() && !v.isReportCurrent()

@@ -7,6 +7,7 @@
 //	blocks.go           block
 //	blocks_fallback.go  what block add says that sites get instead, or lack
 //	edge_status.go      edge status
+//	edge_link.go        edge link
 //	where.go            where
 //	where_wait.go       where --zone, --wait and --fetch
 //	where_sites.go      where --site

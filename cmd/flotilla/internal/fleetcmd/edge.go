@@ -32,6 +32,7 @@ desired tags. For trusted datacenters, use zones instead.`,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeForecastCommand(), edgeRemoveCommand(), edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand())
+	c.AddCommand(edgeLinkCommand())
 	return c
 }
 
@@ -39,6 +40,7 @@ desired tags. For trusted datacenters, use zones instead.`,
 type siteProfileFlags struct {
 	labels, allow                  []string
 	window, timeZone, rate, budget string
+	budgetDay                      int
 	every, grace                   cli.DayDuration
 }
 
@@ -52,7 +54,8 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	cli.AddFlagAlias(c.Flags(), "hours", "window")
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
 	c.Flags().StringVar(&f.rate, "rate", "", "bandwidth limit of a site's downloads, in bytes per second, such as 256KiB; 0 is no limit")
-	c.Flags().StringVar(&f.budget, "budget", "", "daily download limit of a site, in bytes, such as 2GiB; 0 is no limit")
+	c.Flags().StringVar(&f.budget, "budget", "", "download limit of a site on a metered link, such as 2GiB for each day, or 20GiB/month; 0 is no limit")
+	c.Flags().IntVar(&f.budgetDay, "budget-day", 0, "day on which a monthly budget is renewed, from 1 to 31; a shorter month uses its last day (a new site has 1)")
 	c.Flags().Var(&f.every, "every", "contact the centre only at this interval, such as 1h; with 0, the site stays connected and gets changes immediately")
 	c.Flags().Var(&f.grace, "grace", "how long a site still serves a tag that is no longer pinned for it; 0 removes it immediately (a new site has 7d)")
 }
@@ -77,7 +80,13 @@ func (f *siteProfileFlags) toSiteEdit(c *cobra.Command) (edit admin.SiteEdit, er
 	if edit.Rate, err = parseSizeFlag(c, "rate", strings.TrimSuffix(f.rate, "/s")); err != nil {
 		return edit, err
 	}
-	edit.Budget, err = parseSizeFlag(c, "budget", f.budget)
+
+	edit.BudgetDay = frame.IfGiven(c, "budget-day", f.budgetDay)
+	if size, isMonthly := strings.CutSuffix(f.budget, "/month"); isMonthly {
+		edit.MonthlyBudget, err = parseSizeFlag(c, "budget", size)
+	} else {
+		edit.Budget, err = parseSizeFlag(c, "budget", strings.TrimSuffix(f.budget, "/day"))
+	}
 	return edit, err
 }
 
@@ -130,6 +139,9 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 		}
 		edit, err := profile.toSiteEdit(c)
 		if err != nil {
+			return err
+		}
+		if err := checkBudgetSupported(c.Context(), r.Client(), edit); err != nil {
 			return err
 		}
 
@@ -272,9 +284,12 @@ func edgeSetCommand() *cobra.Command {
 				return admin.SitesChanged{}, err
 			}
 			edit.RemoveLabels = removeLabels
-			if len(edit.SetLabels)+len(edit.RemoveLabels)+len(edit.Allow) == 0 &&
+			if len(edit.SetLabels)+len(edit.RemoveLabels)+len(edit.Allow) == 0 && edit.MonthlyBudget == nil && edit.BudgetDay == nil &&
 				edit.Window == nil && edit.TimeZone == nil && edit.Rate == nil && edit.Budget == nil && edit.Every == nil && edit.Grace == nil {
 				return admin.SitesChanged{}, cli.NewUsageError(errors.New("nothing to change: --label only selects sites, and --set-label sets a label"))
+			}
+			if err := checkBudgetSupported(c.Context(), mesh, edit); err != nil {
+				return admin.SitesChanged{}, err
 			}
 			sites := admin.SiteSelector{Site: pattern, Labels: withLabels}
 			asJSON, _ := c.Flags().GetBool("json")

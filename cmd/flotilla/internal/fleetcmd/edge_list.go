@@ -202,11 +202,23 @@ func hasPendingTrust(s admin.Site) bool {
 	return s.Trust != "" && s.Trust != admin.TrustConfirmed && !s.Reported.IsZero()
 }
 
-func describeSitePin(p admin.SitePin) string {
-	if p.Together {
-		return p.String() + " (atomic)"
+func describeMonthlyBudget(limits sitelist.Settings, report sitelist.Report) string {
+	text := fmt.Sprintf("%s a month, renewed on day %d", cli.FormatSize(limits.MonthlyBudget), limits.BudgetDay)
+	if report.LinkRules {
+		text += "; " + cli.FormatSize(report.BytesThisMonth) + " used at the last report"
 	}
-	return p.String()
+	return text
+}
+
+func describeSitePin(p admin.SitePin) string {
+	text := p.String()
+	if p.Together {
+		text += " (atomic)"
+	}
+	if p.WaitForUnmetered > 0 {
+		text += " (waits " + settings.FormatDuration(p.WaitForUnmetered) + " for an unmetered link)"
+	}
+	return text
 }
 
 func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
@@ -232,7 +244,8 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	row(true, "may pull", strings.Join(s.Allow, " "))
 	row(limits.Window != "", "download window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
 	row(limits.Rate > 0, "rate limit", cli.FormatSize(limits.Rate)+"/s")
-	row(limits.Budget > 0, "download budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
+	row(limits.MonthlyBudget > 0, "download budget", describeMonthlyBudget(limits, report))
+	row(limits.Budget > 0 && limits.MonthlyBudget == 0, "download budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
 	row(limits.Every > 0, "contacts centre", "every "+limits.Every.String())
 	if s.LastUpdate != nil {
 		row(true, "last update", describeLastUpdate(*s.LastUpdate))
