@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -262,7 +263,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	f.Confirmed = now
 	f.Good = o.u.CheckAfter
 	switch lag {
-	case lagUntilCopied, lagUntilQuorum:
+	case lagUntilCopied, lagUntilQuorum, lagUntilListed:
 		f.Good = min(f.Good, o.m.Pause)
 	case lagUntilPulled: // nothing may be downloading the new image
 		f.Good = 0
@@ -284,7 +285,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 			o.startWaitFetch(ctx, waitFetch{pendingMove{key, f.Digest}, true}, q.Name, stored)
 		}
 		o.startCatchUp(ctx, pendingMove{key, f.Digest}, q.Name)
-	case lagNone:
+	case lagNone, lagUntilListed:
 	}
 	return f, err
 }
@@ -452,7 +453,10 @@ func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
 	p.Manifest.Blobs = nil
 	store := func() error { return nil }
 	if body := p.Body; len(body) > m.Catalog.InlineLimit() {
-		p.Body, store = nil, func() error { return m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)) }
+		p.Body = nil
+		store = func() error {
+			return mesh.IgnoreDownNodes(m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)))
+		}
 	}
 	return metadata.StoreAndCommit(m.Catalog.LogTime, store, store, func(placed time.Time) error {
 		p.Placed = placed

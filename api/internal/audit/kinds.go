@@ -19,6 +19,7 @@ func isBookkeeping(key string) bool {
 		"apply/", "apply-unreadable/", "block-clock/", "retention-progress/", "running/", "running-days/", "~", "!survive-default",
 		"!removed-nodes",
 		"synced/", "followed/", "upstream-private/", "upstream-deleted/", "edge-usage/", "edge-cost/", "edge-ledger/", "site-pin-versions/",
+		"edge-link/",                            // a timer renews it each minute
 		"summary/", "sent/", "run/", "removed/", // site records
 	)
 }

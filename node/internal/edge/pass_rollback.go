@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -16,10 +17,10 @@ const (
 	maxExemptEntryBytes = 1 << 20
 )
 
-// isLimit reports whether err stands for a closed window or a used-up budget.
+// isLimit reports whether err stands for a closed window, a used-up budget or a metered link.
 func isLimit(err error) bool {
 	wait, _ := errors.AsType[waitError](err)
-	return wait.reason == sitelist.ReasonWindow || wait.reason == sitelist.ReasonBudget
+	return wait.reason.IsLimit()
 }
 
 // decideExemption decides, once, whether a group may copy small attachments beyond the site's limits: it is recalled, or it has a
@@ -49,7 +50,10 @@ func (c *entryCopy) checkUnblocked() error {
 	if c.entry.group.isExempt {
 		return nil
 	}
-	return c.blockedBy
+	if isLimit(c.blockedBy) { // the entry's own reason outlasts the site's
+		return cmp.Or(c.entry.postponedBy, c.blockedBy)
+	}
+	return cmp.Or(c.blockedBy, c.entry.postponedBy)
 }
 
 // isStored reports whether the image can be pulled from the mesh, whatever is attached to it.
