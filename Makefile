@@ -253,6 +253,7 @@ web: ## open the web pages in Chromium and check their layout, contrast and name
 	@deploy/test/web/web-teams.sh
 	@deploy/test/web/web-scans.sh
 	@deploy/test/web/web-releases.sh
+	@deploy/test/web/web-forms.sh
 	@deploy/test/web/web-outage.sh
 	@deploy/test/web/web-rollout.sh
 

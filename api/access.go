@@ -85,6 +85,18 @@ func requestStateFrom(r *http.Request) *requestState {
 
 // requireAction allows only clients that may perform act on the repository in the path.
 func (s *server) requireAction(act auth.Action, h handler) handler {
+	return s.requireActionOr(act, func(auth.Principal) bool { return false }, h)
+}
+
+// requirePullOrAudit also allows auditors who may not pull. h must show them none of an image's content.
+func (s *server) requirePullOrAudit(h handler) handler {
+	return s.requireActionOr(auth.Pull, s.isAuditor, h)
+}
+
+func (s *server) isAuditor(p auth.Principal) bool { return s.Auth.Allow(p, "", auth.Audit) == nil }
+
+// requireActionOr is requireAction, but also allows the authenticated clients for which isExempt is true.
+func (s *server) requireActionOr(act auth.Action, isExempt func(auth.Principal) bool, h handler) handler {
 	actionName := act.String()
 	return func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
@@ -93,7 +105,11 @@ func (s *server) requireAction(act auth.Action, h handler) handler {
 			if err := s.checkMirrorAllowsPush(repo, act); err != nil {
 				return err
 			}
-			return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, repo, act), requiredTokenScope(repo, act))
+			err := s.Auth.Allow(state.principal, repo, act)
+			if err != nil && isExempt(state.principal) {
+				return nil
+			}
+			return s.addAuthChallenge(w, r, err, requiredTokenScope(repo, act))
 		}
 		if err := s.checkMirrorAllowsPush(repo, act); err != nil { // checked first, so that the client does not log in for a push that must fail
 			return err

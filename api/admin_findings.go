@@ -23,6 +23,7 @@ func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 	return FindingsViewer{
 		Account:     state.accountName,
 		SeesPlaces:  seesPlaces,
+		IsAuditor:   may("", auth.Audit),
 		MayPull:     func(repo string) bool { return may(repo, auth.Pull) },
 		MaySeeSites: func(repo string) bool { return seesPlaces || (!state.principal.Anonymous() && may(repo, auth.Push)) },
 	}

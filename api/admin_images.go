@@ -1,11 +1,14 @@
 package api
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
@@ -330,6 +333,9 @@ func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.D
 		}
 		p := s.describeManifestPut(r, repo, m, body, tags)
 		p.linkCached = func() error { return s.linkCachedImages(r, p.images) }
+		if !state.tagsSet.IsZero() {
+			p = s.keepAuthorOfDeletedTag(p)
+		}
 		return p, err
 	})
 	if err != nil {
@@ -337,4 +343,21 @@ func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.D
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", d.String()), slog.Any("tags", tags))
 	return d, nil
+}
+
+// keepAuthorOfDeletedTag makes p, which puts one deleted tag back, an undeletion. Only that keeps the account that has
+// pushed the tag. If the tag has changed meanwhile, p sets it like any other.
+func (s *server) keepAuthorOfDeletedTag(p publication) publication {
+	target := p.tags[0]
+	tag := metadata.TagDetails{Name: target.Tag, Digest: target.Digest, Set: target.Set}
+	setTag := p.commit
+
+	p.commit = func(ctx context.Context, placed time.Time, isImmutable tagPredicate) error {
+		err := s.Catalog.Undelete(ctx, metadata.Undeletion{Repo: target.Repo, Tags: []metadata.TagDetails{tag}})
+		if errors.Is(err, oci.ErrConflict) {
+			return setTag(ctx, placed, isImmutable)
+		}
+		return err
+	}
+	return p
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -51,7 +52,23 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 			details.Blocked = toClientError(err).Message
 		}
 	}
+	if !s.isAllowedOrOperator(r, repo, auth.Pull) {
+		details = hideContent(details)
+	}
 	return details, err
+}
+
+// hideContent returns what an auditor may learn of an image without the right to pull it. It names the fields that
+// stay, so that a new one is hidden.
+func hideContent(d admin.ImageDetails) admin.ImageDetails {
+	return admin.ImageDetails{
+		Repository: d.Repository, Tag: d.Tag, Digest: d.Digest, MediaType: d.MediaType, Kind: d.Kind, Size: d.Size,
+		Platforms: d.Platforms, Selected: d.Selected, AttachedTo: d.AttachedTo, Attachments: []admin.Attachment{},
+		Signed: d.Signed, SignerUnknown: d.SignerUnknown, Verified: d.Verified,
+		Blocked: d.Blocked, Retention: d.Retention, Findings: d.Findings,
+		ContentHidden: true,
+		Warnings:      []string{"the content and the attachments are hidden, because your account may not pull this image"},
+	}
 }
 
 // getImageFile handles GET /flotilla/v1/inspect/file and GET /download, with ?repo=&ref=&digest=&view=. It

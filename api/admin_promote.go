@@ -52,25 +52,30 @@ func (s *server) publishPromotion(w http.ResponseWriter, r *http.Request, req ad
 		if plan, err = s.planPromotion(r, req, ref); err != nil {
 			return p, err
 		}
-		return publication{
-			tags:  plan.listTags(),
-			added: plan.manifests,
-			loadAdded: func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-				return plan.loadManifest(ctx, plan.from, d)
-			},
-			images:     plan.images,
-			charges:    []quotaCharge{{plan.to, plan.manifests[:plan.imageManifests], false}, {plan.to, plan.manifests, true}},
-			linkCached: func() error { return s.storeMirroredBlobs(r, plan) },
-			commit: func(ctx context.Context, _ time.Time, isImmutable tagPredicate) error {
-				return s.Catalog.Promote(ctx, plan.toPromotion(isImmutable))
-			},
-		}, nil
+		return s.describePromotion(r, plan), nil
 	})
 	if err != nil {
 		return admin.Promoted{}, err
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", plan.result.Digest.String()))
 	return plan.result, nil
+}
+
+// describePromotion returns the publication that carries out plan.
+func (s *server) describePromotion(r *http.Request, plan *promotionPlan) publication {
+	return publication{
+		tags:  plan.listTags(),
+		added: plan.manifests,
+		loadAdded: func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+			return plan.loadManifest(ctx, plan.from, d)
+		},
+		images:     plan.images,
+		charges:    []quotaCharge{{plan.to, plan.manifests[:plan.imageManifests], false}, {plan.to, plan.manifests, true}},
+		linkCached: func() error { return s.storeMirroredBlobs(r, plan) },
+		commit: func(ctx context.Context, _ time.Time, isImmutable tagPredicate) error {
+			return s.Catalog.Promote(ctx, plan.toPromotion(isImmutable))
+		},
+	}
 }
 
 // parsePromotion decodes the request body, and resolves the source and target names to local repositories.

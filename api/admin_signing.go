@@ -12,7 +12,11 @@ func (s *server) addVerification(ctx context.Context, details *admin.ImageDetail
 	details.Verified, warning = s.Admin.Verifier.VerifyImage(ctx, details.Repository, details.Digest)
 	if warning != "" {
 		details.Warnings = append(details.Warnings, warning)
+		return
 	}
+
+	isVerified := details.Verified != nil && len(details.Verified.SignedBy) > 0
+	details.SignerUnknown = details.Signed && !isVerified && s.Admin.Verifier.HasSigners()
 }
 
 // verifyAllTags handles GET /flotilla/v1/verify.

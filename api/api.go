@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
 	"github.com/flotilla-registry/flotilla/api/internal/document"
+	"github.com/flotilla-registry/flotilla/api/internal/once"
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -138,7 +139,8 @@ type server struct {
 	housekeeping     settings.Cache[document.Housekeeping]
 	operations       map[string]openapi.Operation // by formatRoute
 
-	transfers transfer.Table
+	transfers   transfer.Table
+	formResults once.Table[once.Response]
 
 	sitePolls, siteDownloads *siteLimiter
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -70,12 +71,27 @@ func parseAuditQuery(r *http.Request, n int) (q metadata.AuditQuery, err error) 
 	}
 	account := param("account")
 	operation := param("operation")
-	quoted, _ := json.Marshal(param("text")) // as the details spell it
+	hasText := newTextMatcher(param("text"))
 	q.N, q.Match = n, func(e metadata.AuditEntry) bool {
 		return (account == "" || strings.EqualFold(e.Account, account)) && (operation == "" || strings.EqualFold(e.Operation, operation)) &&
-			!e.Time.Before(since) && (until.IsZero() || e.Time.Before(until)) && bytes.Contains(e.Details, quoted[1:len(quoted)-1])
+			!e.Time.Before(since) && (until.IsZero() || e.Time.Before(until)) && hasText(e.Details)
 	}
 	return q, nil
+}
+
+// hyphenatedLetter matches where keep-untagged differs from keepUntagged.
+var hyphenatedLetter = regexp.MustCompile(`-[a-z]`)
+
+// newTextMatcher returns a search for text in the details of an entry, in any letter case. It also finds a setting
+// by the name that commands have for it.
+func newTextMatcher(text string) func(details []byte) bool {
+	quoted, _ := json.Marshal(strings.ToLower(text)) // as the details spell it
+	wanted := quoted[1 : len(quoted)-1]
+	asField := hyphenatedLetter.ReplaceAllFunc(wanted, func(match []byte) []byte { return bytes.ToUpper(match[1:]) })
+
+	return func(details []byte) bool {
+		return bytes.Contains(details, asField) || bytes.Contains(bytes.ToLower(details), wanted)
+	}
 }
 
 // parseTimeOrDay returns the start and the end of a day in UTC, or a time as both. They are zero for an empty text.

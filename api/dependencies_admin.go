@@ -305,6 +305,8 @@ type Verifier interface {
 	CheckTags(ctx context.Context, tags []metadata.TagTarget, added []oci.Manifest, loadAdded oci.ManifestLoader) error
 	// VerifyImage returns nil if no signer has signed anything about the image. warning says what was not read.
 	VerifyImage(ctx context.Context, repo string, d digest.Digest) (verified *admin.Verification, warning string)
+	// HasSigners reports whether the mesh has a key or an identity with which to verify.
+	HasSigners() bool
 	// VerifyAllTags checks the existing tags against the rules.
 	VerifyAllTags(ctx context.Context) (admin.RequirementReport, error)
 }
@@ -358,7 +360,11 @@ type FindingsViewer struct {
 	SeesPlaces  bool   // sees the names of sites, and all machines and pins
 	MayPull     func(repo string) bool
 	MaySeeSites func(repo string) bool // sees how many sites have the images of repo
+	IsAuditor   bool
 }
+
+// MayRead reports whether the client may read the findings of the images of repo.
+func (v FindingsViewer) MayRead(repo string) bool { return v.IsAuditor || v.MayPull(repo) }
 
 // Releases shows the releases of groups of tags, and what a change of them does at the sites. It changes nothing.
 type Releases interface {

@@ -115,6 +115,7 @@
 //	page_login.go       login and logout
 //	page_sso.go         login through the identity provider, and passwords for docker
 //	page_forms.go       what pages with forms share: the session, refusals, and secrets shown once
+//	page_forms_once.go  the guard that keeps every form from acting twice, with package internal/once
 //	page_account.go     the page of one's own account
 //	page_teams.go       the pages of teams, and the forms for their rules
 //	page_robots.go      the page of a robot, and the forms that add, rotate and remove one
@@ -122,11 +123,13 @@
 //	page_lists.go       the lists of repositories and of tags, and their orders
 //	page_search.go      what the search field accepts
 //	page_images.go      the page of an image
-//	page_history.go     the activity page, and the forms that undelete or prefetch
+//	page_history.go     the activity page, and the form that prefetches
 //	page_tag_previews.go  what setting, promoting or deleting a tag would do
 //	page_tag_forms.go   the forms that then do it
 //	page_releases.go    the page of releases, and the preview and form of a rollback or an undo
 //	page_rollout_forms.go  the previews and forms that pause, resume and recall a rollout
+//	page_site_choice.go  the sites that such a pause or resume is for
+//	page_deleted.go     the deleted tags and images of a repository, and the form that restores them
 //	page_mesh.go        the access and upstreams pages
 //	page_fleet.go       the rollouts and sites on the home page
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image

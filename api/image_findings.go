@@ -24,7 +24,7 @@ func isScanningSetUp(findings Findings) bool {
 
 // addTagFindings fills in the findings of tags whose kinds are set. The right to list the tags does not suffice for that.
 func addTagFindings(ctx context.Context, findings Findings, viewer FindingsViewer, repo string, tags []admin.TagInfo) {
-	if !isScanningSetUp(findings) || !viewer.MayPull(repo) {
+	if !isScanningSetUp(findings) || !viewer.MayRead(repo) {
 		return
 	}
 	images := make([]digest.Digest, len(tags))
@@ -45,7 +45,7 @@ func addTagFindings(ctx context.Context, findings Findings, viewer FindingsViewe
 	}
 }
 
-// describeFindings returns the findings of an image that the client may pull, or nil if the mesh does not scan such a manifest.
+// describeFindings returns the findings of an image that the client may pull or audit, or nil if the mesh does not scan such a manifest.
 func describeFindings(ctx context.Context, findings Findings, image admin.ImageDetails) *admin.ImageFindings {
 	if !isScanningSetUp(findings) || !mayBeImage(image.Kind) {
 		return nil

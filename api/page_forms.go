@@ -103,6 +103,15 @@ func (s *server) writeOutcome(w http.ResponseWriter, r *http.Request, outcome we
 	return s.pages.Write(w, http.StatusOK, outcome)
 }
 
+// leadToImages ends a form at the page of repo or of one of its images, which takes the right act. Without it, the
+// form's success would look like a refusal, so the sender gets only the heading.
+func (s *server) leadToImages(w http.ResponseWriter, r *http.Request, repo string, act auth.Action, page, heading string) error {
+	if s.isAllowedOrOperator(r, repo, act) {
+		return redirectSeeOther(w, page)
+	}
+	return s.writeOutcome(w, r, web.Outcome{Heading: heading, Back: "/"})
+}
+
 // rebuildPageOfRefusedForm returns the page from which a form came, with the reason for its refusal.
 // It returns nil for other requests, and if the account may not see the page.
 func rebuildPageOfRefusedForm(r *http.Request, reason string) web.View {

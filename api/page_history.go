@@ -17,12 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// These constants limit the list of deleted tags on a repository's page.
-const (
-	maxDeletedTagsShown = 10  // deleted tags listed
-	maxHistorySearched  = 500 // history entries of the repository that are searched for them
-)
-
 // maxRecentTags is the number of recently set tags on the home page.
 const maxRecentTags = 8
 
@@ -45,8 +39,8 @@ func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	found, err := s.Catalog.History(r.Context(), before, rowsPerPage, func(repo string, tags []string) bool {
-		has := func(tag string) bool { return strings.Contains(repo+":"+tag, view.Filter) }
-		return (strings.Contains(repo, view.Filter) || slices.ContainsFunc(tags, has)) && isVisible(repo)
+		has := func(tag string) bool { return containsFold(repo+":"+tag, view.Filter) }
+		return (containsFold(repo, view.Filter) || slices.ContainsFunc(tags, has)) && isVisible(repo)
 	})
 	if err != nil {
 		return err
@@ -69,6 +63,11 @@ func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error
 		view.More = "/activity?" + next.Encode()
 	}
 	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// containsFold reports whether text contains part, in any letter case.
+func containsFold(text, part string) bool {
+	return part == "" || strings.Contains(strings.ToLower(text), strings.ToLower(part))
 }
 
 // addVersionTags names both images of each move. shown has the views of changes, whose tags the client may list.
@@ -118,12 +117,13 @@ func (s *server) listRecentTags(r *http.Request, showsZones bool) (shown []web.L
 }
 
 // fillBytesHeldPerZone records in shown[i] how much of images[i] each zone holds. It skips images that the
-// client may not pull.
+// client may neither pull nor audit.
 func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, images []ImageID) {
-	pullable := slices.DeleteFunc(slices.Clone(images), func(one ImageID) bool {
-		return s.Auth.Allow(requestStateFrom(r).principal, one.Repository, auth.Pull) != nil
+	principal := requestStateFrom(r).principal
+	readable := slices.DeleteFunc(slices.Clone(images), func(one ImageID) bool {
+		return s.Auth.Allow(principal, one.Repository, auth.Pull) != nil && !s.isAuditor(principal)
 	})
-	found := s.Latest(r.Context(), pullable)
+	found := s.Latest(r.Context(), readable)
 	for i, one := range images {
 		shown[i].Places = toZoneCoverage(found[one])
 	}
@@ -176,71 +176,6 @@ func (s *server) mayUndelete(r *http.Request, repo string) bool {
 	return s.checkMirrorAllowsPush(repo, auth.Push) == nil && s.Auth.Allow(principal, repo, auth.Push) == nil && s.Auth.Allow(principal, repo, auth.Delete) == nil
 }
 
-// addDeletedTags adds the most recently deleted tags that have not been set again.
-func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
-	found, err := s.Catalog.History(r.Context(), 0, maxHistorySearched, func(repo string, _ []string) bool { return repo == view.Name })
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(found.Items, deletesContent) {
-		s.addDeletedImages(view, r)
-	}
-	seen := map[string]bool{}
-	removed := slices.DeleteFunc(found.Items, func(c metadata.NameChange) bool {
-		last := c.Kind == metadata.TagRemoved && !seen[c.Tags[0]]
-		for _, tag := range c.Tags {
-			seen[tag] = true
-		}
-		return !last
-	})
-	view.Undo = s.toChangeViews(r, removed[:min(len(removed), maxDeletedTagsShown)])
-	if tag := r.URL.Query().Get("deleted"); tag != "" {
-		if i := slices.IndexFunc(view.Undo, func(c web.Change) bool { return c.Tag() == tag }); i >= 0 {
-			gone := view.Undo[i]
-			view.Gone, view.Undo = &gone, slices.Delete(view.Undo, i, i+1)
-		}
-	}
-	return nil
-}
-
-// serveDeletedRepositoryPage lists the deleted images of a repository that no longer exists. Without any, it
-// returns notFound.
-func (s *server) serveDeletedRepositoryPage(w http.ResponseWriter, r *http.Request, view web.Repository, notFound error) error {
-	s.addDeletedImages(&view, r)
-	if len(view.Deleted) == 0 {
-		return notFound
-	}
-	view.IsDeleted = true
-	return s.pages.Write(w, http.StatusNotFound, view)
-}
-
-// addDeletedImages adds the most recently deleted images that can be brought back, without their platforms and
-// attachments.
-func (s *server) addDeletedImages(view *web.Repository, r *http.Request) {
-	deleted, _, err := s.planUndelete(r)
-	if err != nil { // the page is of use without them
-		return
-	}
-	view.MayUndelete = s.mayUndelete(r, view.Name)
-	view.Deleted = slices.DeleteFunc(deleted.Images, func(image admin.UndeletedImage) bool { return image.Until.IsZero() })
-	view.Deleted = view.Deleted[:min(len(view.Deleted), maxDeletedTagsShown)]
-}
-
-// handleUndeleteForm handles POST /undelete?repo=&ref=, which brings back a deleted image, tag or blob.
-func (s *server) handleUndeleteForm(w http.ResponseWriter, r *http.Request) error {
-	if mux.Vars(r)["reference"] == "" {
-		return oci.ErrUnsupported.Because("ref must name an image")
-	}
-	result, err := s.undeleteSelected(w, r)
-	if err != nil {
-		return err
-	}
-	if result.Images[0].Blob {
-		return redirectSeeOther(w, "/images/"+result.Repository)
-	}
-	return redirectSeeOther(w, "/images/"+result.Repository+"@"+result.Images[0].Digest.String())
-}
-
 // handlePrefetchForm handles POST /fetch?repo=&ref=&zone=, which prefetches an image to a zone.
 func (s *server) handlePrefetchForm(w http.ResponseWriter, r *http.Request) error {
 	repo := mux.Vars(r)["name"]
@@ -269,9 +204,11 @@ func (s *server) addTagHistory(view *web.Image, r *http.Request) {
 	}
 	// Read local metadata. Resolving the tag has already synced it, and a second sync would add
 	// traffic on slow links.
-	changes, _ := s.Catalog.HistoryHere(r.Context(), maxTagEvents, func(repo string, tags []string) bool {
+	changes, _ := s.Catalog.HistoryHere(r.Context(), maxTagEvents+1, func(repo string, tags []string) bool {
 		return repo == view.Name && slices.Contains(tags, view.Tag)
 	})
+	view.HasOlderChanges = len(changes) > maxTagEvents
+	changes = changes[:min(len(changes), maxTagEvents)]
 	view.Happened = s.toChangeViews(r, changes)
 	s.addVersionTags(changes, view.Happened)
 }

@@ -92,7 +92,7 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	s.addTagHistory(&view, r)
 	addRollout(r.Context(), &view, s.Fleet, ref)
 	view.IsTakenBack = view.Sites.TakenBack || s.isTakenBack(repo, found.Digest)
-	mayChange := s.Auth.IsOpenTo(r) || !requestStateFrom(r).principal.Anonymous()
+	mayChange := !view.Details.ContentHidden && (s.Auth.IsOpenTo(r) || !requestStateFrom(r).principal.Anonymous())
 	view.MayTag = mayChange // a promotion needs no right to push here
 	view.MayFetch = mayChange
 	view.Fetching = r.URL.Query().Get("fetching")
@@ -112,6 +112,11 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 	absent := found.Absent()
 	view.Places = toZoneCoverage(found)
 	view.Absent = absent[:min(len(absent), maxShownItems)]
+	view.MoreAbsent = len(absent) - len(view.Absent)
+	if view.Details.ContentHidden {
+		return
+	}
+
 	for i, p := range found.Parts {
 		if i == maxShownParts {
 			view.More = true
@@ -175,6 +180,9 @@ func (s *server) addTagDetails(view *web.Image, r *http.Request) {
 	principal := requestStateFrom(r).principal
 	if tag, err := s.Catalog.TagHere(view.Name, view.Tag); err == nil && tag.Digest.String() == view.Digest {
 		view.Set, view.By = tag.Set, redactAccountForAnonymous(r, tag.By)
+		if view.Details.Retention != nil { // which takes the right to list
+			view.TagRetention = s.explainTagRetention(r, view.Name, tag)[view.Tag]
+		}
 	}
 	view.MayDelete = s.Auth.Allow(principal, view.Name, auth.Delete) == nil && s.checkTagsMutable(view.Name, view.Tag) == nil
 	view.DeleteRisk = s.explainFinalDeletion(r, view.Name, digest.Digest(view.Digest))
@@ -187,6 +195,7 @@ func (s *server) addOtherTags(view *web.Image, r *http.Request, d digest.Digest)
 		tags, _ := s.Catalog.TagsOn(r.Context(), view.Name, d)
 		tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == view.Tag })
 		view.Tags = tags[:min(len(tags), maxShownItems)]
+		view.MoreTags = len(tags) - len(view.Tags)
 	}
 }
 

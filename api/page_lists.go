@@ -13,6 +13,7 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -102,7 +103,8 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Images{Frame: s.newPageFrame(r, "Images")}
 	view.Here, view.Query = "/images", truncateForLog(strings.TrimSpace(r.URL.Query().Get("q")))
 	q := s.parseSearchQuery(r, view.Query)
-	if q.ref != "" {
+	mayOpen := q.ref != "" && (view.Admin || s.isAllowedOrOperator(r, s.resolveReleasePattern(q.name), auth.Pull))
+	if mayOpen && s.isKnownRepository(r, q.name) {
 		return redirectSeeOther(w, "/images/"+q.name+q.ref)
 	}
 	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
@@ -110,11 +112,11 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if q.digest != "" {
-		if view.Matches, err = s.findReposWithDigestPrefix(r, q.digest, isVisible); err != nil {
+		if view.Matches, view.OmitsMatches, err = s.findReposWithDigestPrefix(r, q.digest, isVisible); err != nil {
 			return err
 		}
 	}
-	if len(view.Matches) == 1 && view.Matches[0].Digest != "" {
+	if len(view.Matches) == 1 && view.Matches[0].Digest != "" && !view.OmitsMatches {
 		return redirectSeeOther(w, "/images/"+view.Matches[0].Repository+"@"+view.Matches[0].Digest)
 	}
 	view.Searched = q.name
@@ -123,6 +125,12 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 	scope, matches := q.repositoryFilter()
 	if err := s.addRepositoryRows(&view, r, scope, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
 		return err
+	}
+	if mayOpen && len(view.Repositories) == 0 { // its page says what is missing
+		return redirectSeeOther(w, "/images/"+q.name+q.ref)
+	}
+	if tag, isTag := strings.CutPrefix(q.ref, ":"); isTag {
+		view.Matches = s.findReposWithTag(view.Repositories, tag)
 	}
 	if view.Order.By == inspect.ByName && q.digest == "" { // the others read too much to repeat
 		view.Every = localRefreshSeconds
@@ -212,7 +220,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	if view.Order.By == inspect.ByPushed { // the other orders read too much to repeat
 		view.Every = localRefreshSeconds
 	}
-	if !q.Has("last") && !q.Has("skip") && view.Filter == "" { // only on the unfiltered first page, because it scans the whole history
+	if !q.Has("last") && !q.Has("skip") { // only on the first page, because it scans the whole history
 		if err := s.addDeletedTags(&view, r); err != nil {
 			return err
 		}

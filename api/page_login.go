@@ -16,6 +16,22 @@ func (s *server) serveLoginPage(w http.ResponseWriter, r *http.Request) error {
 	return s.pages.Write(w, http.StatusOK, s.newLoginView(r, ""))
 }
 
+// formatLoginURL returns the link to a login that returns to the page of r.
+func formatLoginURL(r *http.Request) string {
+	to := r.URL.RequestURI()
+	switch {
+	case strings.HasPrefix(r.URL.Path, loginPath):
+		to = sanitizeRedirectPath(r.URL.Query().Get("to"))
+	case r.Method == http.MethodPost: // the target of a form may not be a page
+		to = "/"
+	}
+
+	if to == "/" {
+		return loginPath
+	}
+	return loginPath + "?" + url.Values{"to": {to}}.Encode()
+}
+
 // newLoginView returns the login page, with the error of the previous attempt if there was one.
 func (s *server) newLoginView(r *http.Request, lastError string) web.Login {
 	to := sanitizeRedirectPath(cmp.Or(requestStateFrom(r).returnPath, r.URL.Query().Get("to")))

@@ -102,6 +102,9 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 			}
 			row.Failures = append(row.Failures, truncateForDisplay(name+": "+f.Why))
 		}
+		if len(one.Failures) > maxShownSyncFailures {
+			row.Failures = append(row.Failures, "and more; flotilla sync status lists them")
+		}
 		view.Syncs = append(view.Syncs, row)
 	}
 	return s.pages.Write(w, http.StatusOK, view)

@@ -1,10 +1,14 @@
 package api
 
 import (
+	"cmp"
+	"errors"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -61,8 +65,13 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 		Effects: []string{tags + " would move atomically. No image would be blocked or deleted."},
 		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
 	}
+	view.Fields = map[string]string{"targets": formatTargets(plan.Changes)}
 	view.Effects = append(view.Effects, describeFollowing(plan.Following)...)
 	view.Warnings = formatSentences(plan.Warnings)
+	if slices.ContainsFunc(plan.Changes, func(c admin.ReleaseChange) bool { return c.ReleasesBack < 0 }) {
+		view.Title = "Release " + plan.To + " again?"
+		view.Warnings = append(view.Warnings, "This is no rollback: tags would move forward, to images that were rolled back.")
+	}
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
@@ -89,10 +98,48 @@ func (s *server) handleRollbackForm(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	if _, err := s.commitRollback(w, r, request); err != nil {
+
+	_, err = s.commitRollback(w, r, request)
+	// The same form may have reached another node first. After a conflict, the user would roll back once more.
+	if errors.Is(err, oci.ErrConflict) && readPageForm(r) == nil && s.areTargetsReached(r, r.PostForm.Get("targets")) {
+		err = nil
+	}
+	if err != nil {
 		return err
 	}
 	return redirectSeeOther(w, findPageOfRollback(request))
+}
+
+// maxFormTargets keeps the form of a rollback within the limit of a request's body.
+const maxFormTargets = 100
+
+// formatTargets returns REPOSITORY:TAG@DIGEST for the first changes. They stand for all, which move together.
+func formatTargets(changes []admin.ReleaseChange) string {
+	var targets []string
+	for _, c := range changes[:min(len(changes), maxFormTargets)] {
+		targets = append(targets, c.Name()+"@"+c.To.String())
+	}
+	return strings.Join(targets, " ")
+}
+
+// areTargetsReached reports whether each tag in a result of formatTargets names its image, and the sender may push it.
+func (s *server) areTargetsReached(r *http.Request, text string) bool {
+	targets := strings.Fields(text)
+	if len(targets) == 0 || len(targets) > maxFormTargets {
+		return false
+	}
+
+	for _, target := range targets {
+		name, image, _ := strings.Cut(target, "@")
+		repo, tag, _ := strings.Cut(name, ":")
+		if cmp.Or(oci.CheckName(repo), oci.CheckTag(tag)) != nil || !s.isAllowedOrOperator(r, repo, auth.Push) {
+			return false
+		}
+		if !s.namesImage(r, repo, tag, digest.Digest(image)) {
+			return false
+		}
+	}
+	return true
 }
 
 // findPageOfRollback returns the page that has the button for a request.

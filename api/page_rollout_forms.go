@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -24,33 +23,12 @@ const (
 )
 
 // errPreviewOutdated refuses a form whose page has been open while the tags moved.
-var errPreviewOutdated = oci.ErrConflict.Because("nothing was changed, because the tags have moved since the preview; this is the current one")
+var errPreviewOutdated = oci.ErrConflict.Because(
+	"this request changed nothing: the tags have moved since the preview, or the form was already sent; this is the current preview")
 
 // requireRolloutAdmin returns an error unless the client may pause, resume and recall.
 func (s *server) requireRolloutAdmin(r *http.Request) error {
 	return s.Auth.Allow(requestStateFrom(r).principal, "", auth.Admin)
-}
-
-// parseSiteChoice reads the form of web.Preview.Sites. One text field may have several labels.
-func parseSiteChoice(r *http.Request) admin.SiteSelector {
-	query := r.URL.Query()
-	isSeparator := func(c rune) bool { return c == ',' || c == ' ' }
-	return admin.SiteSelector{
-		Site:   cmp.Or(strings.TrimSpace(query.Get("site")), "*"),
-		Labels: strings.FieldsFunc(strings.Join(query["label"], ","), isSeparator),
-	}
-}
-
-// newSitesPreview returns a preview without a button. That is the whole page if the choice selects no site.
-func (s *server) newSitesPreview(r *http.Request, verb string, choice admin.SiteSelector, failure error) (web.Preview, error) {
-	view := web.Preview{Frame: s.newPageFrame(r, verb+" sites?"), Sites: &choice, Action: r.URL.RequestURI(), Back: "/"}
-	isWrongChoice := errors.Is(failure, oci.ErrNotFound) || errors.Is(failure, oci.ErrUnsupported) || errors.Is(failure, oci.ErrNameInvalid)
-	if !isWrongChoice {
-		return view, failure
-	}
-
-	view.Warnings = []string{formatSentence(toClientError(failure).Message)}
-	return view, nil
 }
 
 func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
@@ -58,8 +36,11 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 		return nil, err
 	}
 
-	choice := parseSiteChoice(r)
-	planned, failure := s.Fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, true)
+	var planned admin.SitesChanged
+	choice, failure := s.findChosenSites(r)
+	if failure == nil {
+		planned, failure = s.Fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice.SiteSelector, true)
+	}
 	view, err := s.newSitesPreview(r, "Pause", choice, failure)
 	if failure != nil {
 		return view, err
@@ -68,7 +49,6 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	sites := admin.Pluralize(planned.Sites, "site", "sites")
 	view.Title = "Pause " + sites + "?"
 	view.Button = "Pause " + sites
-	view.Fields = map[string]string{"form": "pause-sites"}
 	view.Warnings = formatSentences(planned.Warnings)
 	view.Effects = []string{
 		"The sites would keep downloading, but serve their current images until you resume them. That applies to all their pins.",
@@ -78,12 +58,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	return view, nil
 }
 
-func (s *server) handlePauseForm(w http.ResponseWriter, r *http.Request) error {
-	if err := s.requireRolloutAdmin(r); err != nil {
-		return err
-	}
-
-	choice := parseSiteChoice(r)
+func (s *server) handlePauseForm(w http.ResponseWriter, r *http.Request, choice admin.SiteSelector) error {
 	actor := auditSiteChange(r, "pause sites "+choice.String(), nil)
 	done, err := s.Fleet.PauseSites(r.Context(), actor, choice, true)
 	if err != nil {
@@ -102,8 +77,11 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 		return nil, err
 	}
 
-	choice := parseSiteChoice(r)
-	planned, failure := s.Admin.Releases.PreviewResume(r.Context(), choice)
+	var planned admin.ResumePreview
+	choice, failure := s.findChosenSites(r)
+	if failure == nil {
+		planned, failure = s.Admin.Releases.PreviewResume(r.Context(), choice.SiteSelector)
+	}
 	view, err := s.newSitesPreview(r, "Resume", choice, failure)
 	if failure != nil {
 		return view, err
@@ -112,7 +90,7 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 	sites := admin.Pluralize(planned.Sites, "site", "sites")
 	view.Title = "Resume " + sites + "?"
 	view.Button = "Resume " + sites
-	view.Fields = map[string]string{"form": "resume-sites", "plan": hashTargets(planned.Changes)}
+	view.Fields["plan"] = hashTargets(planned.Changes)
 	view.Changes = planned.Changes
 	view.Warnings = formatSentences(planned.Warnings)
 	view.Effects = append(describeFollowing(planned.Following),
@@ -125,12 +103,7 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 	return view, nil
 }
 
-func (s *server) handleResumeForm(w http.ResponseWriter, r *http.Request) error {
-	if err := s.requireRolloutAdmin(r); err != nil {
-		return err
-	}
-
-	sites := parseSiteChoice(r)
+func (s *server) handleResumeForm(w http.ResponseWriter, r *http.Request, sites admin.SiteSelector) error {
 	planned, err := s.Admin.Releases.PreviewResume(r.Context(), sites)
 	if err != nil {
 		return err
@@ -175,12 +148,19 @@ func (s *server) buildRecallPreview(r *http.Request) (web.View, error) {
 		return nil, err
 	}
 
+	id := ImageID{Repository: request.Repository, Digest: request.Digest}
+	versions, _ := s.Admin.Releases.ReadVersionTags([]ImageID{id}) // the page is of use with the digest
 	image := request.Repository + "@" + admin.ShortDigest(request.Digest)
+	if version := versions[id]; version != "" {
+		image = request.Repository + " " + version + " (" + admin.ShortDigest(request.Digest) + ")"
+	}
+
 	view := web.Preview{
 		Frame:       s.newPageFrame(r, "Recall "+image+"?"),
 		Changes:     planned.Changes,
 		Warnings:    formatSentences(slices.Concat(planned.Warnings, describeTagsLeftRefused(planned))),
 		NeedsReason: true,
+		Reason:      r.PostForm.Get("reason"),
 		Button:      "Block and roll back",
 		Action:      r.URL.RequestURI(),
 		Fields:      map[string]string{"form": "add-block", "plan": hashTargets(planned.Changes)},
@@ -201,6 +181,10 @@ func (s *server) handleRecallForm(w http.ResponseWriter, r *http.Request) error 
 		return err
 	}
 	if hashTargets(planned.Changes) != r.PostForm.Get("plan") {
+		// The same form may have reached another node first.
+		if len(planned.Changes) == 0 && isImageBlocked(r.Context(), s.Admin.Blocks, request.Repository, request.Digest) {
+			return s.writeOutcome(w, r, web.Outcome{Heading: "The image is blocked", Message: "No tag is left to roll back.", Back: "/blocks"})
+		}
 		return errPreviewOutdated
 	}
 

@@ -33,12 +33,15 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		return
 	}
 	m.Path("/web/{file:[a-z.]+}").Handler(s.wrapEndpoint(webFileRoute, methodHandlers{"GET": s.serveStaticFile}))
-	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
+	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requirePullOrAudit(s.serveImagePage)}))
 	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.withRedirectToNestedRepos(s.requireAction(auth.List, s.serveRepositoryPage))}))
 	// A browser that saves a link does not ask for HTML.
 	m.Path("/download").MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.getImageFile)}))
 	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.serveSitePage)}))
 	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositorySpacePage)}))
+	// A repeated login or logout does no harm, and an earlier response would bring a session that may have ended.
+	m.Path(loginPath).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.serveLoginPage, "POST": s.handleLoginForm}))
+	m.Path("/logout").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"POST": s.handleLogoutForm}))
 	for path, on := range map[string]methodHandlers{
 		"/":          {"GET": s.serveHomePage},
 		"/images":    {"GET": s.withOptionalLogin(s.serveImagesPage)},
@@ -53,14 +56,12 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/webhooks":  {"GET": s.requireAdminUnlessOpen(s.serveWebhooksPage)},
 		"/access":    {"GET": s.requireAdminUnlessOpen(s.serveAccessPage)},
 		accountPath:  s.pageWithForms(s.buildAccountView, formHandlers{"password": s.handlePasswordForm, "issue-password": s.handleIssuePasswordForm, "revoke-password": s.handleRevokePasswordForm}),
-		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
-		"/logout":    {"POST": s.handleLogoutForm},
 
 		releasesPagePath: {"GET": s.withOptionalLogin(s.serveReleasesPage)},
 		rollbackFormPath: {"GET": s.withOptionalLogin(s.serveRollbackPreview), "POST": s.handleRollbackForm},
 
-		pausePagePath:  s.pageWithForms(s.buildPausePreview, formHandlers{"pause-sites": s.handlePauseForm}),
-		resumePagePath: s.pageWithForms(s.buildResumePreview, formHandlers{"resume-sites": s.handleResumeForm}),
+		pausePagePath:  s.pageWithForms(s.buildPausePreview, formHandlers{"pause-sites": s.withPreviewedSites(s.handlePauseForm)}),
+		resumePagePath: s.pageWithForms(s.buildResumePreview, formHandlers{"resume-sites": s.withPreviewedSites(s.handleResumeForm)}),
 		recallPagePath: s.pageWithForms(s.buildRecallPreview, formHandlers{"add-block": s.handleRecallForm}),
 
 		auditPagePath:        {"GET": s.requireAdminOrAuditor(s.serveAuditPage)},
@@ -69,7 +70,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 
 		vulnerabilitiesPagePath: {"GET": s.requireAccount(s.serveVulnerabilitiesPage)},
 	} {
-		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
+		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapPage(on))
 	}
 	for path, on := range map[string]methodHandlers{
 		teamsPagePath: s.pageWithForms(s.buildTeamsView, formHandlers{"add-robot": s.handleAddRobotForm}),
@@ -82,7 +83,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 			"rotate": s.handleRotateRobotForm, "revoke-old": s.handleRevokeOldSecretsForm, "remove": s.handleRemoveRobotForm,
 		}),
 	} {
-		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
+		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapPage(on))
 	}
 	for path, on := range map[string]methodHandlers{
 		"/tags/delete":  {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
@@ -94,8 +95,16 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		"/tags/delete/preview": {"GET": s.requireAction(auth.Delete, s.serveDeleteTagPreview)},
 		"/tags/set/preview":    {"GET": s.requireAction(auth.Pull, s.serveSetTagPreview)},
 	} {
-		m.Path(path).MatcherFunc(acceptsHTML).MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, on))
+		m.Path(path).MatcherFunc(acceptsHTML).MatcherFunc(setVarsFromQuery).Handler(s.wrapPage(on))
 	}
+}
+
+// wrapPage is wrapEndpoint for a path that may take forms.
+func (s *server) wrapPage(on methodHandlers) http.Handler {
+	if submit := on[http.MethodPost]; submit != nil {
+		on[http.MethodPost] = s.submitOnce(submit)
+	}
+	return s.wrapEndpoint(pageRoute, on)
 }
 
 // acceptsHTML matches requests whose Accept header includes text/html.
@@ -118,6 +127,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	if !principal.Anonymous() {
 		f.Account = principal.Name()
 	}
+	f.LoginURL = formatLoginURL(r)
 	f.Refusal = requestStateFrom(r).formRefusal
 	f.Admin = s.Auth.IsOpenTo(r) || s.Auth.Allow(principal, "", auth.Audit) == nil
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
@@ -145,6 +155,9 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Del("WWW-Authenticate") // the page is served even if the login check failed
 	view.Frame = s.newPageFrame(r, "")
 	view.Here = "/"
+	if view.Mesh != nil && !view.Admin {
+		view.Mesh.HideNotesForAuditors()
+	}
 	view.Every = homeRefreshSeconds
 	s.addSiteState(r.Context(), &view)
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
@@ -236,7 +249,10 @@ func (s *server) writeErrorPage(w http.ResponseWriter, r *http.Request, err erro
 		}
 		to := r.URL.RequestURI()
 		if r.Method == http.MethodPost && !requestStateFrom(r).returnsToPage { // a form's target cannot be fetched with GET after the login
-			to = "/images/" + mux.Vars(r)["name"]
+			to = "/"
+			if repo := mux.Vars(r)["name"]; repo != "" {
+				to = "/images/" + repo
+			}
 		}
 		_ = redirectSeeOther(w, loginPath+"?"+url.Values{"to": {to}}.Encode())
 		return

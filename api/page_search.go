@@ -158,23 +158,35 @@ func (q searchQuery) repositoryFilter() (metadata.Scope, func(repo string) bool)
 }
 
 // findReposWithDigestPrefix returns the visible repositories that have a manifest or a blob with the digest
-// prefix. A malformed prefix matches nothing.
-func (s *server) findReposWithDigestPrefix(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
+// prefix, and whether the search has ended early. A malformed prefix matches nothing.
+func (s *server) findReposWithDigestPrefix(
+	r *http.Request, prefix string, isVisible func(repo string) bool,
+) (found []web.Match, isCut bool, _ error) {
 	repos, err := s.Catalog.Repositories(r.Context(), metadata.Page{N: maxSearchedRepositories}, isVisible)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	for _, repo := range repos.Items {
-		if d, err := s.Catalog.ExpandDigestHere(repo, prefix); err == nil {
-			found = append(found, web.DigestMatch{Repository: repo, Digest: d.String()})
-		} else if isLinked, _ := s.Catalog.LinksPrefixHere(repo, prefix); isLinked {
-			found = append(found, web.DigestMatch{Repository: repo})
-		}
 		if len(found) == rowsPerPage {
-			break
+			return found, true, nil
+		}
+		if d, err := s.Catalog.ExpandDigestHere(repo, prefix); err == nil {
+			found = append(found, web.Match{Repository: repo, Digest: d.String()})
+		} else if isLinked, _ := s.Catalog.LinksPrefixHere(repo, prefix); isLinked {
+			found = append(found, web.Match{Repository: repo})
 		}
 	}
-	return found, nil
+	return found, repos.More, nil
+}
+
+// findReposWithTag returns those of the listed repositories that have tag.
+func (s *server) findReposWithTag(repos []web.Listed, tag string) (found []web.Match) {
+	for _, repo := range repos {
+		if details, err := s.Catalog.TagHere(repo.Name, tag); err == nil && details.Digest != "" {
+			found = append(found, web.Match{Repository: repo.Name, Tag: tag})
+		}
+	}
+	return found
 }
 
 // expandShortDigest returns the full digest of the manifest in the request's repository whose digest starts

@@ -80,5 +80,6 @@ func addRollout(ctx context.Context, view *web.Image, fleet Fleet, ref oci.Refer
 		view.SitesProblem = "the tag has just moved; reload the page"
 	default:
 		view.Sites = found
+		view.PinnedFor = listSitesThatPin(ctx, fleet, ImageID{Repository: view.Name, Digest: found.Digest}, view.ListPinnableTags())
 	}
 }

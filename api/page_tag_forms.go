@@ -2,12 +2,16 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -18,13 +22,22 @@ func (s *server) handleDeleteTagForm(w http.ResponseWriter, r *http.Request) err
 	if err := oci.CheckTag(tag); err != nil { // the form deletes only tags, never manifests by digest
 		return err
 	}
-	if err := s.checkTagUnchanged(r, tag); err != nil {
+
+	err := s.checkTagUnchanged(r, tag)
+	if err == nil {
+		_, err = s.deleteReference(r, repo, oci.Reference{Tag: tag})
+	}
+	// The same form may have reached another node first.
+	isGone := errors.Is(err, oci.ErrConflict) || oci.IsManifestUnknown(err)
+	if isGone && s.isDeletedTag(repo, tag, digest.Digest(r.URL.Query().Get("was"))) {
+		err = nil
+	}
+	if err != nil {
 		return err
 	}
-	if _, err := s.deleteReference(r, repo, oci.Reference{Tag: tag}); err != nil {
-		return err
-	}
-	return redirectSeeOther(w, "/images/"+repo+"?"+url.Values{"deleted": {tag}}.Encode())
+
+	page := "/images/" + repo + "?" + url.Values{"deleted": {tag}}.Encode()
+	return s.leadToImages(w, r, repo, auth.List, page, "The tag "+repo+":"+tag+" was deleted")
 }
 
 // handleSetTagForm handles POST /tags/set?repo=&ref=&tag=&was=, which sets a tag, moves it or puts it back.
@@ -33,15 +46,33 @@ func (s *server) handleSetTagForm(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return err
 	}
+
+	repo := mux.Vars(r)["name"]
 	for _, tag := range tags {
-		if err := s.checkTagUnchanged(r, tag); err != nil {
-			return err
-		}
+		err = cmp.Or(err, s.checkTagUnchanged(r, tag))
 	}
-	if _, err := s.tagExistingManifest(r, tags); err != nil {
+	if err == nil {
+		_, err = s.tagExistingManifest(r, tags)
+	}
+	if err != nil && !s.isRepeatedTagForm(r, err, tags...) {
 		return err
 	}
-	return redirectSeeOther(w, "/images/"+mux.Vars(r)["name"]+":"+tags[0])
+	return s.leadToImages(w, r, repo, auth.Pull, "/images/"+repo+":"+tags[0], "The tag "+repo+":"+tags[0]+" was set")
+}
+
+// isRepeatedTagForm reports whether a form has failed only because its tags already name its image, as after the same
+// form at another node.
+func (s *server) isRepeatedTagForm(r *http.Request, failure error, tags ...string) bool {
+	isElsewhere := func(tag string) bool {
+		return !s.namesImage(r, mux.Vars(r)["name"], tag, digest.Digest(mux.Vars(r)["reference"]))
+	}
+	return errors.Is(failure, oci.ErrConflict) && len(tags) > 0 && !slices.ContainsFunc(tags, isElsewhere)
+}
+
+// namesImage reports whether a tag is known to point to the image d now.
+func (s *server) namesImage(r *http.Request, repo, tag string, d digest.Digest) bool {
+	now, err := s.Catalog.Manifest(r.Context(), repo, oci.Reference{Tag: tag})
+	return err == nil && now.Digest == d
 }
 
 // handlePromoteForm handles POST /tags/promote?repo=&ref=&tag=&was=&from=, where ref is an image of the repository "from".
@@ -55,18 +86,24 @@ func (s *server) handlePromoteForm(w http.ResponseWriter, r *http.Request) error
 	if err := cmp.Or(err, oci.CheckTag(req.Tag)); err != nil {
 		return err
 	}
-	if err := s.checkTagUnchanged(r, req.Tag); err != nil {
-		return err
+
+	var result admin.Promoted
+	err = s.checkTagUnchanged(r, req.Tag)
+	if err == nil {
+		result, err = s.publishPromotion(w, r, req, ref)
+	} else if s.isRepeatedTagForm(r, err, req.Tag) {
+		err = nil
 	}
-	result, err := s.publishPromotion(w, r, req, ref)
 	if err != nil {
 		return err
 	}
+
+	const heading = "The image was promoted"
 	page := "/images/" + req.Repository + ":" + req.Tag
 	if len(result.Warnings) > 0 {
-		return s.writeOutcome(w, r, web.Outcome{Heading: "The image was promoted", Warnings: result.Warnings, Back: page})
+		return s.writeOutcome(w, r, web.Outcome{Heading: heading, Warnings: result.Warnings, Back: page})
 	}
-	return redirectSeeOther(w, page)
+	return s.leadToImages(w, r, req.Repository, auth.Pull, page, heading)
 }
 
 // checkTagUnchanged returns ErrConflict unless the tag still points to the digest in the was

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // serveDeleteTagPreview handles GET /tags/delete/preview?repo=&ref=&was=. It shows the preview of flotilla rm.
@@ -47,7 +48,11 @@ func (s *server) serveDeleteTagPreview(w http.ResponseWriter, r *http.Request) e
 	for _, line := range preview.InUse {
 		view.Warnings = append(view.Warnings, "In use: "+line)
 	}
-	if risk := s.explainFinalDeletion(r, repo, digest.Digest(was)); risk != "" {
+	risk := s.explainFinalDeletion(r, repo, digest.Digest(was))
+	if risk == "" {
+		risk = s.explainRefusedRestore(r.Context(), repo, tag)
+	}
+	if risk != "" {
 		view.Warnings = append(view.Warnings, risk)
 	} else {
 		view.Effects = append(view.Effects, "The image stays in this registry, so you can restore the tag.")
@@ -62,8 +67,49 @@ func (s *server) explainFinalDeletion(r *http.Request, repo string, d digest.Dig
 		return "This tag is mirrored, and cannot be restored. It returns only if the upstream still has it."
 	case s.Auth.Allow(requestStateFrom(r).principal, repo, auth.Push) != nil:
 		return "Your account may not push here, so it cannot restore the tag."
+	case s.Auth.Allow(requestStateFrom(r).principal, repo, auth.List) != nil:
+		return "Your account may not list this repository, so it cannot see or restore a deleted tag."
 	}
 	return ""
+}
+
+// explainRefusedRestore returns why a block or a missing signature would keep a deleted tag from returning, or "".
+func (s *server) explainRefusedRestore(ctx context.Context, repo, tag string) string {
+	now, err := s.Catalog.TagHere(repo, tag)
+	if err == nil {
+		target := metadata.TagTarget{Repo: repo, Tag: tag, Digest: now.Digest, Set: now.Set}
+		err = s.checkRequirements(ctx, publication{tags: []metadata.TagTarget{target}})
+	}
+	if err != nil {
+		return "The tag could not be restored now: " + toClientError(err).Message
+	}
+	return ""
+}
+
+// checkTagChange returns the refusal that blocks, required signatures or quotas have for a change.
+func (s *server) checkTagChange(r *http.Request, change admin.Promotion) error {
+	image := oci.Reference{Digest: digest.Digest(change.Image)}
+	if change.Repository != change.From {
+		plan, err := s.planPromotion(r, change, image)
+		if err != nil {
+			return err
+		}
+		p := s.describePromotion(r, plan)
+		return cmp.Or(s.checkQuotas(r, p.charges), s.checkRequirements(r.Context(), p))
+	}
+
+	if _, err := s.Catalog.Manifest(r.Context(), change.From, image); err != nil {
+		return s.explainIfDeleted(err, change.From, image.Digest)
+	}
+	target := metadata.TagTarget{Repo: change.Repository, Tag: change.Tag, Digest: image.Digest}
+	err := s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		target.Set, err = view.DeletedTagTime(target.Repo, target.Tag, target.Digest)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return s.checkRequirements(r.Context(), publication{tags: []metadata.TagTarget{target}})
 }
 
 // serveSetTagPreview handles GET /tags/set/preview?repo=&ref=&to=, where ref is a digest, and "to" is the last
@@ -100,6 +146,9 @@ func (s *server) serveSetTagPreview(w http.ResponseWriter, r *http.Request) erro
 			return err
 		}
 		view.Warnings = append(view.Warnings, split...)
+	}
+	if err := s.checkTagChange(r, change); err != nil {
+		return err
 	}
 	return s.pages.Write(w, http.StatusOK, view)
 }

@@ -534,7 +534,7 @@ func (rightsFakes) ListTargets(context.Context, api.FindingsViewer, []string) (a
 }
 
 func (rightsFakes) Search(_ context.Context, v api.FindingsViewer, _ admin.VulnerabilityQuery) (admin.Vulnerabilities, error) {
-	facts := listTrue(map[string]bool{"pulls app": v.MayPull("app"), "sees places": v.SeesPlaces, "sees sites of app": v.MaySeeSites("app")})
+	facts := listTrue(map[string]bool{"reads app": v.MayRead("app"), "sees places": v.SeesPlaces, "sees sites of app": v.MaySeeSites("app")})
 	return admin.Vulnerabilities{Next: strings.Join(facts, ", ")}, nil
 }
 

@@ -134,7 +134,8 @@ func listImageAccess() []accessRows {
 		{needs: anyOf{mayList | mayPush, isOperator}, requests: inAdminAPI("GET /space"), shows: []string{"quota of app"}, needsFakes: true},
 		{needs: anyOf{mayAudit, inOpenMesh}, requests: inAdminAPI("GET /space?n=9"), shows: []string{"424242"}},
 
-		{needs: anyOf{mayPull, isOperator}, requests: inAdminAPI("GET /where", "GET /inspect", "GET /inspect/file")},
+		{needs: anyOf{mayPull, isOperator}, requests: inAdminAPI("GET /where", "GET /inspect/file")},
+		{needs: anyOf{mayPull, mayAudit, isOperator}, requests: inAdminAPI("GET /inspect")},
 		{needs: anyOf{mayPull, isOperator}, requests: inAdminAPI("POST /where")},
 		{needs: anyOf{isAccount, isOperator, inOpenMesh}, requests: inAdminAPI("POST /where?repo=public&ref=absent")},
 		{needs: anyOf{mayList, isOperator}, requests: inAdminAPI("GET /tags", "GET /space/untagged", "GET /undelete")},
@@ -151,7 +152,7 @@ func listImageAccess() []accessRows {
 		)},
 		{needs: anyOf{mayAudit, inOpenMesh}, requests: inAdminAPI("GET /status"), shows: []string{"digest"}},
 		{needs: anyOf{mayAudit, isScanRobot, inOpenMesh}, requests: inAdminAPI("GET /scan-targets"), needsFakes: true},
-		{needs: anyOf{mayPull, isOperator}, requests: inAdminAPI("GET /vulnerabilities"), shows: []string{"pulls app"}, needsFakes: true},
+		{needs: anyOf{mayPull, mayAudit, isOperator}, requests: inAdminAPI("GET /vulnerabilities"), shows: []string{"reads app"}, needsFakes: true},
 		{needs: anyOf{mayAudit, inOpenMesh}, requests: inAdminAPI("GET /vulnerabilities"), shows: []string{"sees places"}, needsFakes: true},
 		{needs: anyOf{mayAudit, mayPush}, requests: inAdminAPI("GET /vulnerabilities"), shows: []string{"sees sites of app"}, needsFakes: true},
 
@@ -257,7 +258,8 @@ func listPageAccess() []accessRows {
 		{needs: anyOf{isAccepted}, requests: []string{"GET /images", "GET /images/", "GET /activity?n=1", "GET /space", "GET /releases"}},
 		{needs: anyOf{mayList}, requests: []string{"GET /images", "GET /activity?n=1", "GET /space"}, shows: []string{"/app"}},
 		{needs: anyOf{mayList}, requests: []string{imagePages[0], "GET /space/{name}"}},
-		{needs: anyOf{mayPull}, requests: []string{imagePages[1], "GET /download", "POST /fetch"}},
+		{needs: anyOf{mayPull}, requests: []string{"GET /download", "POST /fetch"}},
+		{needs: anyOf{mayPull, mayAudit}, requests: []string{imagePages[1]}},
 		{needs: anyOf{isAccount, inOpenMesh}, requests: []string{"POST /fetch?repo=public&ref=absent"}},
 		{needs: anyOf{mayPush}, requests: []string{"POST /tags/set", "POST /tags/promote" + image + "&from=public&tag=new"}},
 		{needs: anyOf{mayPush}, requests: []string{"GET /releases/rollback", "POST /releases/rollback?plan=p1"}, needsFakes: true},

@@ -106,7 +106,9 @@ func (s *server) listAdminRoutes() []routeRow {
 			"GET": s.requireActionOrOperator(auth.Pull, s.getImageLocation), "POST": s.requireAccount(s.requireActionOrOperator(auth.Pull, s.prefetchImage)),
 		}},
 		{"images", "/flotilla/v1/images", methodHandlers{"GET": s.branchOnOperatorToken(s.listRepositorySummaries, s.withOptionalLogin(s.listRepositorySummaries))}},
-		{"inspect", "/flotilla/v1/inspect?repo={name}&ref={reference}", methodHandlers{"GET": s.requireActionOrOperator(auth.Pull, s.getImageDetails)}},
+		{"inspect", "/flotilla/v1/inspect?repo={name}&ref={reference}", methodHandlers{
+			"GET": s.branchOnOperatorToken(s.getImageDetails, s.requirePullOrAudit(s.getImageDetails)),
+		}},
 		{"inspect", "/flotilla/v1/inspect/file?repo={name}&ref={reference}", methodHandlers{"GET": s.requireActionOrOperator(auth.Pull, s.getImageFile)}},
 		{"history", "/flotilla/v1/history", methodHandlers{"GET": s.branchOnOperatorToken(s.listHistory, s.withOptionalLogin(s.listHistory))}},
 		{"tags", "/flotilla/v1/tags?repo={name}&ref={reference}", methodHandlers{

@@ -21,7 +21,9 @@ func (n *Node) webMeshProvider() func(context.Context) web.Mesh {
 	}
 	return func(ctx context.Context) web.Mesh {
 		view := toWebMesh(n.buildStatusReport(ctx))
-		view.SiteCounts, _ = n.fleet.CountStates()
+		states, pauses := n.fleet.CountStates()
+		view.SiteCounts = states
+		view.PausedSites = pauses[admin.PauseRequested] + pauses[admin.PauseConfirmed] + pauses[admin.PauseUnsupported]
 		return view
 	}
 }
@@ -37,7 +39,12 @@ func formatTimeOfDay(t, now time.Time) string {
 // webWarnings converts the warnings for the web pages, the worst first.
 func webWarnings(s statusReport) (notes []web.Note) {
 	for _, one := range slices.SortedStableFunc(slices.Values(s.warnings), health.CompareUrgency) {
-		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.PageText, one.Note), s.Members), Wrong: one.Problem, More: one.More})
+		notes = append(notes, web.Note{
+			Text:          capitalizeUnlessName(cmp.Or(one.PageText, one.Note), s.Members),
+			Wrong:         one.Problem,
+			More:          one.More,
+			IsForAuditors: isAboutAccessOrQuotas(health.Code(one.Code)),
+		})
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil { // the reason is omitted, because it may contain digests
@@ -46,6 +53,15 @@ func webWarnings(s statusReport) (notes []web.Note) {
 		}
 	}
 	return notes
+}
+
+// isAboutAccessOrQuotas reports whether a warning is about accounts, rules or quotas that are hidden from most accounts.
+func isAboutAccessOrQuotas(code health.Code) bool {
+	switch code {
+	case health.Accounts, health.NodeAccounts, health.BlockedNames, health.ScanAccess, health.SettingsUnsafe, health.Quotas:
+		return true
+	}
+	return false
 }
 
 // toWebOutage converts the outage of s, whose warnings are sorted by urgency.

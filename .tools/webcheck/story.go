@@ -20,7 +20,8 @@ import (
 )
 
 // patience is how long a page may take to show what a line of a story waits for.
-const patience = 30 * time.Second
+// The first page refreshes itself every 30 seconds.
+const patience = 45 * time.Second
 
 // A story lists the actions of a user, a line for each step:
 //
@@ -28,6 +29,9 @@ const patience = 30 * time.Second
 //	see TEXT         waits until the page shows the text
 //	miss TEXT        waits until it does not
 //	press NAME       puts the focus on the control of this name, and presses Enter
+//	twice NAME       sends the form of this button, loses the response, and presses the button
+//	focus NAME       only puts the focus on the control
+//	focused NAME     fails unless it still has the focus
 //	type NAME=TEXT   types into the field of this name; what was there goes
 //	paste NAME       pastes into it
 //	enter            presses Enter where the focus is
@@ -68,6 +72,12 @@ func step(ctx context.Context, out, base, word, rest string) error {
 		return chromedp.Do(ctx, truth(`window.stays === true`))
 	case "press":
 		return errors.Join(focus(ctx, rest), chromedp.Do(ctx, chromedp.KeyEvent(kb.Enter)))
+	case "twice":
+		return pressTwice(ctx, rest)
+	case "focus":
+		return focus(ctx, rest)
+	case "focused":
+		return chromedp.Do(ctx, truth(fmt.Sprintf(`(%s)(document.activeElement) === %q`, nameOfControl, rest)))
 	case "enter":
 		return chromedp.Do(ctx, chromedp.KeyEvent(kb.Enter))
 	case "type":
@@ -134,14 +144,34 @@ func until(ctx context.Context, expression string) error {
 	return err
 }
 
-// focus waits for the control of this name, as a screen reader says it.
+// nameOfControl is a function that returns what a screen reader says.
+const nameOfControl = `e => (e.getAttribute('aria-label') || [...(e.labels || [])].map(l => l.textContent).join(' ') || e.textContent).trim()`
+
+// pressTwice does what a double click does if the node is slow: the browser shows only the second response.
+func pressTwice(ctx context.Context, name string) error {
+	const send = `(() => {
+		const form = document.activeElement.form
+		const body = new URLSearchParams(new FormData(form, document.activeElement))
+		fetch(form.getAttribute('action'), { method: 'POST', body, headers: { Accept: 'text/html' } }).then(r => { window.sent = r.ok })
+		return true
+	})()`
+	if err := focus(ctx, name); err != nil {
+		return err
+	}
+	if err := chromedp.Do(ctx, truth(send)); err != nil {
+		return err
+	}
+	return errors.Join(until(ctx, `window.sent === true`), chromedp.Do(ctx, chromedp.KeyEvent(kb.Enter)))
+}
+
+// focus waits for the control of this name.
 func focus(ctx context.Context, name string) error {
 	return until(ctx, fmt.Sprintf(`(() => {
-		const named = e => (e.getAttribute('aria-label') || [...(e.labels || [])].map(l => l.textContent).join(' ') || e.textContent).trim()
+		const named = %s
 		const e = [...document.querySelectorAll('a[href], button, input')].find(e => named(e) === %q)
 		e?.focus()
 		return !!e && document.activeElement === e
-	})()`, name))
+	})()`, nameOfControl, name))
 }
 
 // edit has the focused field do what a key of the user's system stands for.

@@ -196,4 +196,6 @@ type ScanUnknowns struct {
 	Sites     []UnknownSite `json:"sites,omitempty"` // the first few, unless the query has AllPlaces; only for administrators and auditors
 	// PlacesHidden is set if the caller may not see all sites, machines and pins.
 	PlacesHidden bool `json:"placesHidden,omitempty"`
+	// ImagesHidden is set if the mesh has images whose findings the caller may not read, whatever the search.
+	ImagesHidden bool `json:"imagesHidden,omitempty"`
 }

@@ -67,6 +67,9 @@ func (u ScanUnknowns) String() string {
 	add(u.SiteCount, "site has", "sites have", "not sent a complete and current report")
 	add(u.Machines, "Kubernetes node has", "Kubernetes nodes have", "not reported")
 	add(u.Members.Count, "member has", "members have", "not answered")
+	if u.ImagesHidden {
+		parts = append(parts, "images hidden from your account")
+	}
 	if u.PlacesHidden {
 		parts = append(parts, "locations hidden from your account")
 	}

@@ -35,6 +35,10 @@ type ImageDetails struct {
 	Attachments []Attachment `json:"attachments"`
 	// Verified has the statements of the mesh's signers about Digest itself, or nil if there are none.
 	Verified *Verification `json:"verified,omitempty"`
+	// SignerUnknown reports that the image is Signed, but by none of the mesh's signers, although it has some.
+	SignerUnknown bool `json:"signerUnknown,omitempty"`
+	// ContentHidden is set for an auditor who may not pull. Annotations, Config, Layers, Files and Attachments are then empty.
+	ContentHidden bool `json:"contentHidden,omitempty"`
 	// Blocked is the refusal that pulls of the image, or of one of its platforms, get.
 	Blocked string `json:"blocked,omitempty"`
 	// Mirrored reports that an upstream serves the repository, and may have more attachments.

@@ -2,8 +2,11 @@ package admin
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 )
 
 // RetentionRule is an entry of the section "retention" of the configuration document. The first rule
@@ -45,14 +48,19 @@ func (r RetentionRule) Scope() string {
 
 // Effect returns what the rule keeps, as text.
 func (r RetentionRule) Effect() string {
+	uses := "pushed or pulled"
+	if slices.Contains(r.Ignore, IgnorePulls) {
+		uses = "pushed"
+	}
+
 	effect := "all tags"
 	switch {
 	case r.Newest > 0 && r.For != "":
-		effect = fmt.Sprintf("the newest %d, and all pushed or pulled in the last %s", r.Newest, r.For)
+		effect = fmt.Sprintf("the newest %d, and all %s in the last %s", r.Newest, uses, r.For)
 	case r.Newest > 0:
 		effect = fmt.Sprintf("the newest %d", r.Newest)
 	case r.For != "":
-		effect = "all pushed or pulled in the last " + r.For
+		effect = "all " + uses + " in the last " + r.For
 	}
 	if r.Untagged != "" {
 		effect += "; untagged images for " + r.Untagged
@@ -89,6 +97,11 @@ type RetentionStatus struct {
 
 	KeptByPins int `json:"keptByPins,omitempty"` // tags that would be due without their pins
 	DueImages  int `json:"dueImages,omitempty"`  // untagged images that have outlasted their period
+	// KeepUntagged, such as "7d", is the period of untagged images where no rule sets one. It is empty for forever.
+	KeepUntagged string `json:"keepUntagged,omitempty"`
+	// Expiring counts the untagged images that only their age keeps, with DueImages. ExpiringImages has the 100 that go first.
+	Expiring       int             `json:"expiring,omitempty"`
+	ExpiringImages []ExpiringImage `json:"expiringImages,omitempty"`
 	// EarlierReleases counts the images that pins keep now for rollbacks, whatever the rules say.
 	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
 	// DueEarlierReleases is the part of Bytes that does not expire, because pins keep it for rollbacks.
@@ -97,6 +110,13 @@ type RetentionStatus struct {
 	Large *LargeDeletion `json:"large,omitempty"`
 	// Unreachable lists the members whose pulls are not known. Only rules that ignore pulls delete meanwhile.
 	Unreachable []string `json:"unreachable,omitempty"`
+}
+
+// ExpiringImage is an untagged image that will be deleted unless it is used again.
+type ExpiringImage struct {
+	Repository string        `json:"repository"`
+	Digest     digest.Digest `json:"digest"`
+	Goes       time.Time     `json:"goes"` // see ImageRetention.Goes
 }
 
 // LargeDeletion is all that goes within a week, if that makes the mesh smaller by more than a tenth.
@@ -136,6 +156,13 @@ type ImageRetention struct {
 	// Goes is when the image will be deleted unless it is used again; zero if nothing will delete it.
 	Goes     time.Time `json:"goes,omitzero"`
 	LastPull time.Time `json:"lastPull,omitzero"` // see TagInfo.LastPull
+	// DueTags are the tags of the image that the retention rules remove. They are not among Reasons.
+	DueTags []string `json:"dueTags,omitempty"`
+}
+
+// IsLastPullAReason reports whether Reasons already has the day of LastPull.
+func (r ImageRetention) IsLastPullAReason() bool {
+	return slices.Contains(r.Reasons, "pulled on "+r.LastPull.UTC().Format(time.DateOnly))
 }
 
 // RetentionRuleStatus is a rule, and the tags that it decides.

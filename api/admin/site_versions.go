@@ -38,6 +38,9 @@ func (t TagAtSite) String() string {
 	return t.DescribeServed() + " → " + t.DescribeListed()
 }
 
+// StaleReportNote ends Site.Serves if the site may have switched since the report that the mesh has.
+const StaleReportNote = " (report may be stale)"
+
 // desiredVersions matches an arrow of Site.Serves, with the versions after it.
 var desiredVersions = regexp.MustCompile(` → (\d+ versions|[^ ,]+(?: \+ [^ ,]+)*)`)
 

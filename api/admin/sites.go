@@ -160,6 +160,9 @@ func SiteStates() []string {
 	return []string{SiteComplete, SiteStaged, SiteCopying, SiteWaiting, SiteHeld, SiteFailing, SiteCloned, SiteOffline, SiteUnknown, SiteEmpty, SitePending}
 }
 
+// PausedSites, in SiteQuery.States, selects the sites that were told to pause, whatever their state.
+const PausedSites = "paused"
+
 // The values of Site.Pause.
 const (
 	PauseRequested   = "requested" // the site has not reported since, and may still switch tags
@@ -214,6 +217,8 @@ type SiteList struct {
 	Next  string `json:"next,omitempty"` // empty on the last page
 	// Counts has the number of selected sites in each state, over all pages and regardless of States.
 	Counts map[string]int `json:"counts"`
+	// Paused counts those of them that were told to pause.
+	Paused int `json:"paused,omitempty"`
 	// Indirect is about the sites that follow the selected ones.
 	Indirect IndirectSites `json:"indirect,omitzero"`
 	// LastUpdates adds up the last update of each selected site, like Counts.

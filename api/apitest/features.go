@@ -220,6 +220,9 @@ func (Verifier) CheckTags(context.Context, []metadata.TagTarget, []oci.Manifest,
 	return nil
 }
 
+// HasSigners implements api.Verifier.
+func (Verifier) HasSigners() bool { return false }
+
 // VerifyImage implements api.Verifier.
 func (Verifier) VerifyImage(context.Context, string, digest.Digest) (*admin.Verification, string) {
 	return nil, ""

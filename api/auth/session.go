@@ -64,6 +64,15 @@ func HasSessionCookie(r *http.Request) bool {
 	return err == nil
 }
 
+// SessionToken returns the unverified value of the session cookie, or "" if r has none.
+func SessionToken(r *http.Request) string {
+	c, err := r.Cookie(sessionCookieName)
+	if err != nil {
+		return ""
+	}
+	return c.Value
+}
+
 // SessionOf is like Identify, but prefers a session cookie to other credentials. Use it only for web
 // pages, because browsers attach cookies automatically.
 func (a *Authority) SessionOf(r *http.Request) (Principal, error) {

@@ -55,7 +55,7 @@ func TestDeleteAndPutBack(t *testing.T) {
 		}
 		r.pushImage("", "team-a/api", "v1", `,"annotations":{"a":"b"}`)
 		b.get("/activity?part=api:v").want(200, "moved from")
-		b.post(b.follow(b.get("/activity"), "Roll back…").form("Move 1 tag"), nil).leads("/activity")
+		b.post(b.follow(b.get("/activity"), "Undo…").form("Move 1 tag"), nil).leads("/activity")
 		b.get("/images/team-a/api:v1").want(200, d.String())
 		b.get("/activity?part=nothing").want(200, "No change that you may see has “nothing”")
 		b.post("/tags/delete?repo=team-a/api&ref="+d.String(), nil).want(400)

@@ -55,7 +55,7 @@ func start(t testing.TB, cfg node.Config) (r *registry, stop func()) {
 	if testing.Short() {
 		t.Skip("runs a mesh")
 	}
-	cfg.Network = network.New(simnet.Of(t))
+	cfg.Network = network.New(simnet.Of(t).Host(cfg.Name))
 	n, err := node.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)

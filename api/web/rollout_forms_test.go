@@ -2,32 +2,22 @@ package web_test
 
 import (
 	"encoding/json"
-	"html"
 	"net/http"
-	"net/url"
-	"os"
-	"path/filepath"
-	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
-// confirm posts the form of a preview with its hidden fields, and with a reason unless that is empty. It ticks the named boxes.
+// confirm posts the form of a preview, with a reason unless that is empty.
 func (b browser) confirm(preview reply, reason string) reply {
 	b.t.Helper()
-	fields := url.Values{}
-	for _, match := range regexp.MustCompile(`type="hidden" name="(\w+)" value="([^"]*)"`).FindAllStringSubmatch(preview.body, -1) {
-		fields.Set(match[1], html.UnescapeString(match[2]))
-	}
+	form := preview.findForm(`class="fields" method="post"`)
 	if reason != "" {
-		fields.Set("reason", reason)
+		form = form.with("reason", reason)
 	}
-
-	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded", "Origin": b.url, "Sec-Fetch-Site": "same-origin"}
-	return b.send(b.client, http.MethodPost, preview.extract(`class="fields" method="post" action="([^"]*)"`), header, fields.Encode())
+	return b.press(form)
 }
 
 func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
@@ -36,17 +26,9 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		r.operate(http.MethodPut, "policy", json.RawMessage(
 			`{"rules": [{"who": ["ann"], "repositories": ["**"], "allow": ["pull", "push", "list", "delete", "audit"]}]}`))
 		profile := admin.SiteEdit{SetLabels: []string{"ring=1"}, Allow: []string{"team-a/**"}}
-		token := r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-1", SiteEdit: profile}).extract(`"token":\s*"([^"]+)"`)
+		r.addShop("shop-1", r.url)
 		r.operate(http.MethodPost, "sites", admin.NewSite{Name: "ship-1", SiteEdit: profile})
 		r.operate(http.MethodPost, "site-pins", admin.SitePin{Site: "shop-*", Labels: []string{"ring=1"}, Repo: "team-a/**", Tag: "stable"})
-		tokenFile := filepath.Join(t.TempDir(), "token")
-		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		newRegistry(t, func(cfg *node.Config) {
-			cfg.EdgeOf = r.url
-			cfg.EdgeTokenFile = tokenFile
-		})
 		release := func(version string) {
 			r.pushImage("root", "team-a/till", version, "")
 			r.operate(http.MethodPut, "tags?repo=team-a/till&tag=stable&ref="+version, nil)
@@ -60,8 +42,9 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		root.await(page, "complete at 1 of 1 site")
 
 		pause := root.follow(root.get("/"), "Pause sites…").want(200, "Pause 1 site?", `value="shop-*"`, `value="ring=1"`)
-		root.follow(root.get(page), "Pause sites…").want(200, "Pause 2 sites?")
-		root.get("/rollout/pause?site=none").want(200, "No site matches none").lacks(`method="post" action="/rollout`)
+		root.follow(root.get(page), "Pause sites…").want(200, "Pause 1 site?", "/sites/shop-1").lacks("ship-1")
+		root.get("/rollout/pause").want(200, "Choose the sites").lacks("<button>Pause")
+		root.get("/rollout/pause?site=none").want(200, "No site matches none").lacks("<button>Pause")
 		root.get("/sites/shop-1").want(200).lacks("pause")
 		ann.get(page).want(200, "Rollout").lacks("/rollout/")
 		ann.get("/").want(200).lacks("/rollout/")
@@ -85,13 +68,17 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		root.confirm(current, "").want(200, "Resumed 1 site")
 		root.await(page, "complete at 1 of 1 site")
 
-		recall := root.follow(root.get("/"), "Recall team-a/till v3…").want(200, "Block and roll back", "v2")
+		recall := root.follow(root.get("/"), "Recall team-a/till v3…").want(200, "Recall team-a/till v3 (", "Block and roll back", "v2")
 		root.get("/blocks").want(200).lacks("team-a/till")
 		ann.confirm(recall, "wrong prices").want(403)
 		root.confirm(recall, " ").want(400, "reason is required")
+		root.confirm(recall, strings.Repeat("é", 101)).want(400, "200 bytes", `value="`+strings.Repeat("é", 101))
 		root.confirm(recall, "wrong <b>prices</b>").want(200, "The image is blocked", "1 tag was rolled back")
 		root.get("/blocks").want(200, "wrong &lt;b&gt;prices")
 		root.await(page, "complete at 1 of 1 site").want(200, "team-a/till:v2")
+		root.get("/").want(200, "Pause sites…").lacks("/rollout/recall")
+		root.get("/blocks").want(200, "1 of 1").lacks("ship-1")
+		root.awaitThat("/", func(page string) bool { return !strings.Contains(page, "not confirmed a block") })
 		r.operate(http.MethodGet, "audit", nil).want(200, `"addBlock"`)
 	})
 }

@@ -64,7 +64,7 @@ func TestPromoteOnAPage(t *testing.T) {
 		ann.post(promote, nil).leads("/images/prod/api:v2")
 		ann.get("/images/prod/api:v2").want(200, image.String(), "by ann")
 		ann.get("/images/prod/api:" + signature).want(200)
-		ann.post(promote, nil).want(409)
+		ann.post(promote, nil).leads("/images/prod/api:v2")
 
 		ann.previewTag("team-a/api:v1", "prod/api:v2").want(403, "immutable")
 		ann.previewTag("team-a/api:v1", "stable").want(403)

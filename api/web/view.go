@@ -22,6 +22,8 @@ type Frame struct {
 	Query string // content of the search field
 	Every int    // refresh interval in seconds; 0 disables refreshing
 
+	LoginURL string // a login that returns to this page
+
 	Refusal string // why the form that the client has just sent was refused
 
 	Accounts  bool   // the registry has accounts
@@ -58,6 +60,14 @@ type Home struct {
 	Site   *admin.EdgeStatus // nil unless IsSite, and the client may see it
 	// RefusesExample says that the page's example of a push would be denied, because its repository is mirrored.
 	RefusesExample bool
+}
+
+// CountPausedSites prefers the survey to what this node knows. Mesh must not be nil.
+func (h Home) CountPausedSites() int {
+	if h.Sites != nil {
+		return h.Sites.Paused
+	}
+	return h.Mesh.PausedSites
 }
 
 // IsQuorumLost reports whether the page shows the loss of the quorum, which is then the reason for NoPush.
@@ -102,7 +112,10 @@ type Mesh struct {
 
 	Bucket *admin.BucketStatus // nil if there is none; without its address
 
-	SiteCounts map[string]int // by admin.SiteStates; shown only with Frame.HasSites
+	SiteCounts  map[string]int // by admin.SiteStates; shown only with Frame.HasSites
+	PausedSites int            // likewise
+
+	HasHiddenNotes bool // see HideNotesForAuditors
 
 	Transfers     []Transfer // running blob transfers, most remaining bytes first
 	MoreTransfers int        // number of transfers omitted from Transfers
@@ -154,6 +167,15 @@ type Note struct {
 	Text  string
 	Wrong string // the problem to fix, worded to follow "but"; empty for an informational note
 	More  More
+
+	IsForAuditors bool // it is about settings that other accounts cannot see
+}
+
+// HideNotesForAuditors removes the notes that only administrators and auditors get. The page says that there are some.
+func (m *Mesh) HideNotesForAuditors() {
+	all := len(m.Notes)
+	m.Notes = slices.DeleteFunc(slices.Clone(m.Notes), func(n Note) bool { return n.IsForAuditors })
+	m.HasHiddenNotes = len(m.Notes) < all
 }
 
 // More points to further details: a page with its link text, and a command.
@@ -231,11 +253,13 @@ type Images struct {
 	More         bool // another page by name follows
 
 	Order     Order
-	Next      string        // URL of the next page in any other order; empty on the last page
-	Searched  string        // the name, pattern or digest that was found in Query
-	IsPattern bool          // Searched is a pattern
-	IsDigest  bool          // Searched is a digest
-	Matches   []DigestMatch // where that digest is
+	Next      string  // URL of the next page in any other order; empty on the last page
+	Searched  string  // the name, pattern or digest that was found in Query
+	IsPattern bool    // Searched is a pattern
+	IsDigest  bool    // Searched is a digest
+	Matches   []Match // where that digest is, or the tag in Query
+
+	OmitsMatches bool // the search for the digest has ended early
 }
 
 // Listed is a row of the repository list, with the most recently set tag.
@@ -286,6 +310,8 @@ type Repository struct {
 	Deleted     []admin.UndeletedImage // images that can be brought back, the latest deletion first
 	MayUndelete bool
 	IsDeleted   bool // the repository has nothing but Deleted
+
+	OmitsDeletions bool // Undo or Deleted may lack older deletions
 
 	Reasons  TagReasons // empty unless a retention rule matches the repository
 	ScanNote string     // the age of the oldest database with which one of Tags was scanned
@@ -376,6 +402,11 @@ type Image struct {
 
 	Absent []string // platforms that the index lists and the mesh lacks
 
+	MoreTags, MoreAbsent int  // omitted from Tags and Absent
+	HasOlderChanges      bool // than those in Happened
+
+	TagRetention *admin.TagRetention // nil unless a retention rule matches the repository
+
 	IsTakenBack bool // a tag or a pin has returned from the image to an earlier one
 
 	Details         admin.ImageDetails
@@ -383,6 +414,7 @@ type Image struct {
 
 	Sites        admin.ImageAtSites // zero without Frame.HasSites
 	SitesProblem string             // why Sites is not known
+	PinnedFor    []string           // the text of each admin.SiteSelector whose pin selects the image
 }
 
 // Place reports how much of an image one zone holds.

@@ -43,10 +43,11 @@ func (o Order) Heading(by, title, class string) Heading {
 	return h
 }
 
-// DigestMatch is a repository that has the digest that was searched for.
-type DigestMatch struct {
+// Match is a repository that has the digest or the tag that was searched for.
+type Match struct {
 	Repository string
-	Digest     string // of the manifest; empty if the digest is that of a blob
+	Tag        string // empty for a digest
+	Digest     string // of the manifest; empty for a tag, and if the digest is that of a blob
 }
 
 // KindLabel returns the kind of the tag's artifact, or "" for an image, which needs no label.
@@ -73,6 +74,14 @@ func (i Image) Path() string {
 		return "/images/" + i.Name + "@" + i.Digest
 	}
 	return "/images/" + i.Name + ":" + i.Tag
+}
+
+// ListPinnableTags returns the tag of the page, or for a digest the image's tags.
+func (i Image) ListPinnableTags() []string {
+	if i.Tag == "" {
+		return i.Tags
+	}
+	return []string{i.Tag}
 }
 
 // HasDetails reports whether the section of details has a row. A config may be empty.

@@ -82,30 +82,69 @@ func selectRollouts(groups []admin.ReleaseGroup) []admin.ReleaseGroup {
 	return groups[:min(len(groups), maxHomeRollouts)]
 }
 
-// formatSiteQuery returns the query that selects the sites of a group's only pin, or "" if it has several. Each of
-// selectors is the text of an admin.SiteSelector.
-func formatSiteQuery(selectors []string) template.URL {
-	if len(selectors) != 1 {
-		return ""
+// countOmittedRollouts returns how many groups with sites selectRollouts leaves out.
+func countOmittedRollouts(groups []admin.ReleaseGroup) int {
+	n := 0
+	for _, g := range groups {
+		if g.Rollout.All.Sites > 0 {
+			n++
+		}
 	}
+	return max(0, n-maxHomeRollouts)
+}
 
-	site, labels, _ := strings.Cut(strings.TrimSuffix(selectors[0], "]"), "[")
-	query := url.Values{"site": {site}}
-	if labels != "" {
-		query.Set("label", labels)
+// maxOfferedSelectors limits the pins from whose sites the preview of a pause or a resume lets the client choose.
+const maxOfferedSelectors = 10
+
+// ParseSiteSelectors reads the text of some admin.SiteSelector. It returns none if there are too many to offer.
+func ParseSiteSelectors(texts []string) (selectors []admin.SiteSelector) {
+	if len(texts) > maxOfferedSelectors {
+		return nil
+	}
+	for _, text := range texts {
+		site, labels, _ := strings.Cut(strings.TrimSuffix(text, "]"), "[")
+		selectors = append(selectors, admin.SiteSelector{Site: site, Labels: strings.FieldsFunc(labels, func(c rune) bool { return c == ',' })})
+	}
+	return selectors
+}
+
+// formatSiteQuery returns the query of a pause or a resume for the sites of some pins. Each of texts is that of an
+// admin.SiteSelector. Several do not fit into one selection, so the preview offers them, and selects no site.
+func formatSiteQuery(texts []string) template.URL {
+	selectors := ParseSiteSelectors(texts)
+	query := url.Values{}
+	switch {
+	case len(selectors) == 0:
+		return ""
+	case len(selectors) > 1:
+		query["pinned"] = texts
+	default:
+		query.Set("site", selectors[0].Site)
+		if labels := selectors[0].Labels; len(labels) > 0 {
+			query.Set("label", strings.Join(labels, ","))
+		}
 	}
 	return template.URL("?" + query.Encode())
+}
+
+// formatSelectorQuery is formatSiteQuery for one selector.
+func formatSelectorQuery(sites admin.SiteSelector) template.URL {
+	return formatSiteQuery([]string{sites.String()})
 }
 
 // maxRecallButtons limits the buttons of one release. The page of each image has its own.
 const maxRecallButtons = 4
 
-// selectRecallable returns the first images that a release has brought, and that are not blocked.
-func selectRecallable(release admin.Release) []admin.ReleaseImage {
+// selectRecallable returns the first images that a release has brought, and that are not blocked. A rollback or a
+// recall has brought back good images, so it gets no buttons.
+func selectRecallable(release admin.Release) excerpt[admin.ReleaseImage] {
+	if release.Recall || release.ReturnsTo != "" {
+		return excerpt[admin.ReleaseImage]{}
+	}
 	images := slices.DeleteFunc(slices.Clone(release.Images), func(image admin.ReleaseImage) bool {
 		return !image.Changed || image.Digest == "" || image.State == admin.ImageBlocked
 	})
-	return images[:min(len(images), maxRecallButtons)]
+	return newExcerpt(images, len(images), maxRecallButtons)
 }
 
 // nameRelease returns the version that all images of a release share, or else the first images that it has changed.

@@ -84,6 +84,18 @@ func listUnstagedTags(site admin.Site) []sitelist.IncompleteImage {
 	return slices.DeleteFunc(slices.Clone(site.Report.Incomplete), isStaged)
 }
 
+// describeService returns "serves" with the site's versions. It claims less if the site may have switched since its report.
+func describeService(site admin.Site) string {
+	if site.Serves == "" {
+		return ""
+	}
+	mayHaveSwitched := site.Outdated || site.State == admin.SiteOffline || strings.HasSuffix(site.Serves, admin.StaleReportNote)
+	if mayHaveSwitched && !site.Complete {
+		return "last reported " + site.DescribeServes()
+	}
+	return "serves " + site.DescribeServes()
+}
+
 // cssClassOfSiteState returns the classes that give a site's state the colour of its phase in the bar of a rollout.
 func cssClassOfSiteState(state string) string {
 	phase := admin.PhaseWaiting

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"crypto/rand"
 	"crypto/sha256"
 	"embed"
 	"encoding/hex"
@@ -76,6 +77,8 @@ func (p *Pages) parseTemplates() (*template.Template, error) {
 		"siteStates": admin.SiteStates,
 		"sitesURL":   formatSitesURL,
 
+		"formID":     rand.Text,
+		"service":    describeService,
 		"navigation": Frame.buildNavigation,
 		"sameImage":  listTagsOfSameImage,
 		"firstSites": func(sites []admin.Site) []admin.Site { return sites[:min(len(sites), maxSitesInTrouble)] },
@@ -83,6 +86,8 @@ func (p *Pages) parseTemplates() (*template.Template, error) {
 		"savedBytes": func(cost admin.LinkCost) int64 { return max(cost.Size-cost.Bytes, 0) },
 
 		"firstRollouts":     selectRollouts,
+		"omittedRollouts":   countOmittedRollouts,
+		"selectorQuery":     formatSelectorQuery,
 		"siteQuery":         formatSiteQuery,
 		"recallable":        selectRecallable,
 		"releaseName":       nameRelease,

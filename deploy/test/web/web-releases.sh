@@ -68,7 +68,8 @@ expect_at_shop pos/till:v1 pos/pay:v1 pos/menu:v1
 browse <<END
 width 390
 open /activity
-press Roll back… pos/till:stable
+press Undo… pos/till:stable
+see This is no rollback
 see 1 release ahead
 press Move 3 tags
 see Activity

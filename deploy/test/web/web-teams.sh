@@ -46,8 +46,8 @@ END
 
 for scripts in true false; do
   say "web: a team's administrator adds, rotates and removes a robot; scripts: $scripts"
-  # With scripts, a reload loads the form's page. Without them it sends the form again, which is refused.
-  if $scripts; then after_reload='Rotate the secret'; else after_reload='was already sent'; fi
+  # With scripts, a reload loads the form's page. Without them it sends the form again, and gets the same secret.
+  if $scripts; then after_reload='Rotate the secret'; else after_reload='The old secret works until'; fi
   "$WEBCHECK" -out "$pictures/team" -scripts=$scripts -refusals -login "$ann:a long password" "$site" <<END
 width 375
 press Teams
@@ -79,6 +79,7 @@ see The old secret works until
 save $work/second
 reload
 see $after_reload
+open /robots/shop+deploy
 miss flr_
 run bash $work/answers shop+deploy first 200
 run bash $work/answers shop+deploy second 200

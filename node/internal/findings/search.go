@@ -127,7 +127,7 @@ func normalizeVersion(version string) string {
 // maySee hides an image of which only a site's report tells, as that report is hidden.
 func (q search) maySee(image *inventoryImage) bool {
 	isOnlyAtSites := (image.presence == deleted || image.presence == absent) && len(image.runs) == 0
-	return q.viewer.MayPull(image.repo) && (!isOnlyAtSites || q.viewer.MaySeeSites(image.repo))
+	return q.viewer.MayRead(image.repo) && (!isOnlyAtSites || q.viewer.MaySeeSites(image.repo))
 }
 
 func (q search) maySeeMachinesOf(account string) bool {
@@ -262,9 +262,10 @@ func (q search) countUnknowns(visible []*inventoryImage) admin.ScanUnknowns {
 	unknown := admin.ScanUnknowns{
 		Outside: q.sumVisible(q.runs.Outside), Machines: q.sumVisible(q.runs.Unreported),
 		Members: q.limitNames(q.listSilentMembers()), PlacesHidden: !q.viewer.SeesPlaces,
+		ImagesHidden: slices.ContainsFunc(q.images, func(image *inventoryImage) bool { return !q.viewer.MayRead(image.repo) }),
 	}
 	for repo, n := range q.unfetched {
-		if n > 0 && q.viewer.MayPull(repo) {
+		if n > 0 && q.viewer.MayRead(repo) {
 			unknown.Unfetched += n
 		}
 	}

@@ -38,6 +38,9 @@ func (r blockRanks) countConfirmed(v siteView) (n int) {
 	return n
 }
 
+// mustConfirmBlocks is false for a site that has only a name. Its first list or bundle brings all blocks.
+func (v siteView) mustConfirmBlocks() bool { return v.mayHaveImages() || !v.known.Reported.IsZero() }
+
 // SurveyBlocks implements block.Fleet.
 func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.BlockList, error) {
 	list := admin.BlockList{Blocks: slices.Clone(own)}
@@ -46,8 +49,14 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	if err := cmp.Or(rankErr, err); err != nil {
 		return list, err
 	}
+	total := 0
 	sitesByCount := make([]int, len(own)+1)
 	for _, v := range found.sites {
+		if !v.mustConfirmBlocks() {
+			continue
+		}
+		total++
+
 		n := ranks.countConfirmed(v)
 		sitesByCount[n]++
 		if n < len(own) {
@@ -60,10 +69,10 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	list.Indirect = found.sumIndirectSites()
 	list.Lost = countLostBlocks(found.sites)
 	addRunningAt(&list, found, ranks)
-	confirmed := len(found.sites)
+	confirmed := total
 	for i := range list.Blocks {
 		confirmed -= sitesByCount[i]
-		list.Blocks[i].Sites = admin.BlockSites{Total: len(found.sites), Confirmed: confirmed}
+		list.Blocks[i].Sites = admin.BlockSites{Total: total, Confirmed: confirmed}
 	}
 	if len(found.silent) > 0 {
 		list.Warnings = []string{"no answer from " + strings.Join(found.silent, ", ") + ": more sites may have confirmed there"}
@@ -77,7 +86,6 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	case v.hasOtherMachine():
 	case v.isOutdated():
 		why = fmt.Sprintf("blocks confirmed: %d of %d; its version is outdated: upgrade it", confirmed, all)
-	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
 		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a downstream site, may be missing one: "+
 			"run flotilla block list there", confirmed, all)
@@ -135,7 +143,8 @@ func (c *Centre) CountUnconfirmed(own []admin.Block) int {
 	if rankErr != nil || err != nil {
 		return c.CountSites()
 	}
-	return len(slices.DeleteFunc(views, func(v siteView) bool { return ranks.countConfirmed(v) == len(own) }))
+	isSettled := func(v siteView) bool { return !v.mustConfirmBlocks() || ranks.countConfirmed(v) == len(own) }
+	return len(slices.DeleteFunc(views, isSettled))
 }
 
 // CountUnheardSinceRestore implements block.Fleet.

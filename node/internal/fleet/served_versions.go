@@ -150,10 +150,18 @@ func (c *SiteClass) listServedTags() (tags []servedTag) {
 
 // describeAt returns admin.Site.Serves.
 func (s *servedVersions) describeAt(v siteView) string {
-	if s.summary != "" && v.known.IsItemized && v.sent.outdates(&v.known) {
-		return s.summary + " (report may be stale)"
+	isOutdated := v.known.IsItemized && v.sent.outdates(&v.known)
+	if s.summary != "" && (isOutdated || v.mayHaveLostReport()) {
+		return s.summary + admin.StaleReportNote
 	}
 	return s.summary
+}
+
+// mayHaveLostReport reports whether a silent member may have a report that shows other images. Nodes store a site's
+// summary only minutes after its report. A site that has its list, or is paused before it, has nothing to switch to.
+func (v siteView) mayHaveLostReport() bool {
+	isFromSummary := !v.known.Reported.After(v.known.Stored) && !v.known.isFromInventory()
+	return v.hasSilentMember && isFromSummary && !v.isUpToDate() && !v.isStaged()
 }
 
 // summarize returns "v1 → v2" if that holds for all repositories. Otherwise it names them, those that will change first.

@@ -256,9 +256,10 @@ func (v siteView) describe() admin.Site {
 
 // ListSites implements api.Fleet.
 func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error) {
+	filters := append(admin.SiteStates(), admin.PausedSites)
 	for _, state := range query.States {
-		if !slices.Contains(admin.SiteStates(), state) {
-			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(admin.SiteStates(), ", "))
+		if !slices.Contains(filters, state) {
+			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(filters, ", "))
 		}
 	}
 	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
@@ -278,8 +279,15 @@ func (c *Centre) buildSiteList(found survey, query admin.SiteQuery, limit int) (
 		state, _ := v.state()
 		list.Counts[state]++
 		costs.addLastUpdate(v)
+
+		isSelected := len(query.States) == 0 || slices.Contains(query.States, state)
+		if v.site.Settings.IsPaused() {
+			list.Paused++
+			isSelected = isSelected || slices.Contains(query.States, admin.PausedSites)
+		}
+
 		switch {
-		case v.site.name <= query.After, len(query.States) > 0 && !slices.Contains(query.States, state):
+		case v.site.name <= query.After, !isSelected:
 		case len(list.Sites) < limit:
 			page = append(page, v)
 			v.known = v.known.withoutImages()

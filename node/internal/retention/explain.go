@@ -128,8 +128,24 @@ func (j untaggedJudge) explainImage(
 	}
 	e.LastPull = use.Pulled
 	e.Reasons = []string{}
+	var staying []string
+	for _, tag := range m.Tags {
+		if tagJudge.decide(tag).reason == isDue {
+			e.DueTags = append(e.DueTags, tag.Name)
+		} else {
+			staying = append(staying, tag.Name)
+		}
+	}
+
 	goes := j.keep > 0 && len(m.Parents) == 0 && m.Subject == ""
 	for _, f := range findings {
+		// A tag that is about to be deleted retains nothing.
+		if f.Reason == deletion.Tagged && f.Of == "" && len(e.DueTags) > 0 {
+			if len(staying) == 0 {
+				continue
+			}
+			f.Detail = admin.AbbreviateNames(staying, maxNamedTags)
+		}
 		e.Reasons = append(e.Reasons, f.String())
 		e.IsEarlierRelease = e.IsEarlierRelease || f.IsEarlierRelease()
 		goes = goes && f.Of == "" && (f.Reason == deletion.Tagged || f.IsUse())

@@ -87,8 +87,12 @@ func (s *Service) preview(ctx context.Context, p policy, overdueAt time.Time) (s
 				}
 			}
 		}
+		addExpiringImages(&status, r)
 		return s.addDueBytes(ctx, &status, p, r)
 	})
+	if keep := p.basis.KeepUntagged; keep > 0 {
+		status.KeepUntagged = settings.FormatDuration(keep)
+	}
 	status.DueImages, status.Large = f.dueImages, f.findLargeDeletion()
 	for _, tags := range listed {
 		slices.SortFunc(tags, func(a, b admin.DueTag) int {
@@ -98,6 +102,24 @@ func (s *Service) preview(ctx context.Context, p policy, overdueAt time.Time) (s
 	status.DueTags = append(listed[true], listed[false]...)
 	status.DueTags = status.DueTags[:min(len(status.DueTags), admin.MaxListedNames)]
 	return status, err
+}
+
+// maxExpiringImages limits admin.RetentionStatus.ExpiringImages.
+const maxExpiringImages = 100
+
+// addExpiringImages counts the untagged images of r that go with time, and lists those that are among the first to go.
+func addExpiringImages(status *admin.RetentionStatus, r repoSurvey) {
+	images := status.ExpiringImages
+	for _, image := range r.untagged {
+		if image.goes.IsZero() {
+			continue
+		}
+		status.Expiring++
+		images = append(images, admin.ExpiringImage{Repository: r.repo, Digest: image.digest, Goes: latest(r.now, image.goes).UTC()})
+	}
+
+	slices.SortStableFunc(images, func(a, b admin.ExpiringImage) int { return a.Goes.Compare(b.Goes) })
+	status.ExpiringImages = images[:min(len(images), maxExpiringImages)]
 }
 
 func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus, p policy, r repoSurvey) error {

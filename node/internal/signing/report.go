@@ -53,6 +53,12 @@ func (v *Verifier) VerifyImage(ctx context.Context, repo string, d digest.Digest
 	return verified, warning
 }
 
+// HasSigners implements api.Verifier.
+func (v *Verifier) HasSigners() bool {
+	p, _ := v.currentPolicy() // VerifyImage warns of the error
+	return len(p.signers) > 0
+}
+
 // VerifyAllTags implements api.Verifier.
 func (v *Verifier) VerifyAllTags(ctx context.Context) (admin.RequirementReport, error) {
 	p, err := v.syncPolicy(ctx)

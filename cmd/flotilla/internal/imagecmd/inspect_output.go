@@ -99,12 +99,13 @@ func addImageFields(t escapedTable, d admin.ImageDetails) {
 	t.addField("Pull:", d.PullCommand)
 	if r := d.Retention; r != nil {
 		t.addField("Retained because:", r.Reasons...)
+		t.addField("Tags to be deleted:", strings.Join(r.DueTags, ", "))
 		if !r.Goes.IsZero() {
 			t.addField("Will be deleted:", formatDay(r.Goes)+", unless it is used again")
-		} else if len(r.Reasons) == 0 {
+		} else if len(r.Reasons)+len(r.DueTags) == 0 {
 			t.addField("Retained because:", "no retention rule deletes this untagged image")
 		}
-		if !r.LastPull.IsZero() {
+		if !r.LastPull.IsZero() && !r.IsLastPullAReason() {
 			t.addField("Last pulled:", formatDay(r.LastPull))
 		}
 	}
@@ -129,6 +130,8 @@ func addSignatureFields(t escapedTable, d admin.ImageDetails) {
 	switch {
 	case len(verified.SignedBy) > 0:
 		t.addField("Signature:", "verified, by "+strings.Join(verified.SignedBy, ", "))
+	case d.SignerUnknown:
+		t.addField("Signature:", "attached, but by no configured signer")
 	case d.Signed:
 		t.addField("Signature:", "attached, not verified")
 	default:

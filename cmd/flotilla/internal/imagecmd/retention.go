@@ -94,6 +94,7 @@ func printRetentionStatus(c *cobra.Command, out io.Writer, s admin.RetentionStat
 	} else {
 		printRulesAndDueTags(w, s)
 	}
+	printExpiringImages(w, s)
 	if s.DueImages > 0 {
 		fmt.Fprintf(w, "Eligible for deletion: %s; flotilla gc --dry-run lists them once deletions have begun.\n", cli.Pluralize(s.DueImages, "untagged image"))
 	}
@@ -146,6 +147,27 @@ func printRulesAndDueTags(w io.Writer, s admin.RetentionStatus) {
 	fmt.Fprintf(w, "\nEligible for deletion: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
 	if kept := s.DueEarlierReleases.Describe(); kept != "" {
 		fmt.Fprintf(w, "Of these, %s.\n", kept)
+	}
+}
+
+// maxPrintedExpiringImages limits the table of untagged images.
+const maxPrintedExpiringImages = 20
+
+func printExpiringImages(w io.Writer, s admin.RetentionStatus) {
+	if s.KeepUntagged != "" {
+		fmt.Fprintf(w, "Untagged images are deleted after %s (keep-untagged), unless a rule sets another period.\n", s.KeepUntagged)
+	}
+	if s.Expiring == 0 {
+		return
+	}
+
+	fmt.Fprintln(w, "\nUNTAGGED IMAGE\tDELETED ON, UNLESS USED AGAIN")
+	shown := s.ExpiringImages[:min(len(s.ExpiringImages), maxPrintedExpiringImages)]
+	for _, image := range shown {
+		fmt.Fprintf(w, "%s@%s\t%s\n", image.Repository, admin.ShortDigest(image.Digest), formatDay(image.Goes))
+	}
+	if more := s.Expiring - len(shown); more > 0 {
+		fmt.Fprintf(w, "and %d more; flotilla space --untagged lists them\n", more)
 	}
 }
 

@@ -57,6 +57,11 @@ It exits with 1 if there is no usable scan result.`,
 }
 
 func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search string, now time.Time) error {
+	image := "image"
+	if answer.Unknown.ImagesHidden {
+		image = "image that you may pull"
+	}
+
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	switch {
 	case len(answer.Images) > 0 && search == "":
@@ -64,9 +69,9 @@ func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search st
 	case len(answer.Images) > 0:
 		printMatchingFindings(w, answer)
 	case search == "":
-		printEscapedRow(w, "no image is in use or scanned")
+		printEscapedRow(w, "no "+image+" is in use or scanned")
 	case answer.Scan.Problem == "":
-		printEscapedRow(w, "no scanned image has a finding for the ID or package "+search)
+		printEscapedRow(w, "no scanned "+image+" has a finding for the ID or package "+search)
 		printEscapedRow(w, "search for a whole ID, a part of a package's name, or PACKAGE@VERSION with the whole version")
 		printEscapedRow(w, "to see the findings of one image, run flotilla inspect IMAGE")
 	}
