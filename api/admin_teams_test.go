@@ -203,7 +203,7 @@ func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
 		for _, route := range listAdminRoutes(t) {
 			got, isAnswered := answered[route]
 			isClosed := slices.Contains([]string{
-				"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify", "GET /failover",
+				"GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify", "GET /failover",
 				"GET /edge/list",
 			}, route)
 			if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isClosed) || (!isRead && got.status/100 == 2) {

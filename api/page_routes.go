@@ -145,6 +145,9 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Home{Plain: s.isRemotePlainHTTP(r)}
 	err := s.requireAccount(func(_ http.ResponseWriter, r *http.Request) error {
 		mesh := s.Web(r.Context())
+		for i, note := range mesh.Notes {
+			mesh.Notes[i].Text = replaceRulePathsWithNumbers(note.Text)
+		}
 		view.Mesh = &mesh
 		view.Latest = s.listRecentTags(r, mesh.Zones() > 1)
 		return nil

@@ -229,13 +229,14 @@ func (s *server) submitRuleEdit(r *http.Request, edit ruleEdit, isDryRun bool) (
 	return applied, err
 }
 
-var rulePathGrammar = regexp.MustCompile(`rules\[([0-9]+)\](\.[a-z]+(\[[0-9]+\])?)?`)
+var rulePathGrammar = regexp.MustCompile(`([Rr]ule)s\[([0-9]+)\](\.[a-z]+(\[[0-9]+\])?)?`)
 
 // replaceRulePathsWithNumbers replaces document paths in message, such as rules[0].who[1], with the rule
 // numbers that the page shows, such as "rule 1".
 func replaceRulePathsWithNumbers(message string) string {
 	return rulePathGrammar.ReplaceAllStringFunc(strings.TrimPrefix(message, "invalid document: "), func(path string) string {
-		index, _ := strconv.Atoi(rulePathGrammar.FindStringSubmatch(path)[1])
-		return "rule " + strconv.Itoa(index+1)
+		match := rulePathGrammar.FindStringSubmatch(path)
+		index, _ := strconv.Atoi(match[2])
+		return match[1] + " " + strconv.Itoa(index+1)
 	})
 }

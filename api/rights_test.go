@@ -259,7 +259,7 @@ func listPageAccess() []accessRows {
 		{needs: anyOf{mayList}, requests: []string{"GET /images", "GET /activity?n=1", "GET /space"}, shows: []string{"/app"}},
 		{needs: anyOf{mayList}, requests: []string{imagePages[0], "GET /space/{name}"}},
 		{needs: anyOf{mayPull}, requests: []string{"GET /download", "POST /fetch"}},
-		{needs: anyOf{mayPull, mayAudit}, requests: []string{imagePages[1]}},
+		{needs: anyOf{mayPull, mayAudit | isAccount}, requests: []string{imagePages[1]}},
 		{needs: anyOf{isAccount, inOpenMesh}, requests: []string{"POST /fetch?repo=public&ref=absent"}},
 		{needs: anyOf{mayPush}, requests: []string{"POST /tags/set", "POST /tags/promote" + image + "&from=public&tag=new"}},
 		{needs: anyOf{mayPush}, requests: []string{"GET /releases/rollback", "POST /releases/rollback?plan=p1"}, needsFakes: true},

@@ -109,8 +109,8 @@ func (a *Authority) listHiddenRuleWarnings() []string {
 		for h := range findHiddenRules(s.document.Rules, "", s.policy.subjectOf) {
 			for name := range findMembers(h.later) {
 				if findMembers(h.earlier)[name] && !s.isDecidedBefore(name, h) {
-					return []string{fmt.Sprintf("rule %d of the access policy shadows rule %d, so accounts that match both do not get %s; "+
-						"put the rule that allows more first, or set addUpRules: true", h.earlier+1, h.later+1, h.lost)}, nil
+					return []string{fmt.Sprintf("rules[%d] of the access policy shadows rules[%d], so accounts that match both do not get %s; "+
+						"put the rule that allows more first, or set addUpRules: true", h.earlier, h.later, h.lost)}, nil
 				}
 			}
 		}

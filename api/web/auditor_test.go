@@ -34,7 +34,7 @@ func TestAnAuditorOpensEveryPageAndLink(t *testing.T) {
 			if page.status != http.StatusOK {
 				t.Errorf("a link leads an auditor to %s, which answers %d", queue[i], page.status)
 			}
-			page.lacks("private content", "/download?", `name="once"`, "Tag or promote", "hidden from your account", "that you may pull")
+			page.lacks("private content", "/download?", "/rollout/", "Prefetch", "Tag or promote", "hidden from your account", "that you may pull")
 			for _, match := range pageLink.FindAllStringSubmatch(page.body, -1) {
 				if link := html.UnescapeString(match[1]); !slices.Contains(queue, link) {
 					queue = append(queue, link)

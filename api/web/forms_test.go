@@ -334,27 +334,37 @@ func TestARepeatAtAnotherNodeChangesNothingMore(t *testing.T) {
 }
 
 func TestAFormOfAnEndedLoginChangesNothing(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		r := newGuarded(t)
+	simnet.RunSimulated(t, func(t *testing.T) {
+		cfg := newConfig(t)
+		r, stop := start(t, cfg)
+		defer func() { stop() }()
+		r.addUser("root")
+		r.pushImage("root", "app", "v1", "")
 		newRobot := admin.NewAccount{Name: "ci", Kind: admin.RobotAccount, Admin: true, Expires: time.Now().Add(time.Minute)}
 		secret := r.operate(http.MethodPost, "accounts", newRobot).extract(`"secret":\s*"([^"]+)"`)
 		robot, root := r.browser(), r.logIn("root")
 		robot.login("ci", secret, "/", nil).leads("/")
 
-		sendAfter := func(b browser, wait time.Duration) {
-			remove := b.follow(b.get("/images/team-a/api:v1"), "Delete the tag…").findForm("Delete the tag")
+		sendAfter := func(client *http.Client, wait time.Duration) {
+			b := browser{r, client}
+			remove := b.follow(b.get("/images/app:v1"), "Delete the tag…").findForm("Delete the tag")
 			add := b.get("/teams").findForm("add-robot").with("name", "late")
-			b.client.Jar = unchangingJar{b.client.Jar}
-			time.Sleep(wait)
+			client.Jar = unchangingJar{client.Jar}
 
-			b.press(remove).leads("/login?to=" + url.QueryEscape("/images/team-a/api"))
+			// Hours pass at no cost while the node is stopped.
+			stop()
+			time.Sleep(wait)
+			r, stop = start(t, cfg)
+
+			b = browser{r, client}
+			b.press(remove).leads("/login?to=%2Fimages%2Fapp")
 			b.press(add).leads("/login?to=%2Fteams")
 		}
-		sendAfter(robot, 2*time.Minute)
-		sendAfter(root, 12*time.Hour)
+		sendAfter(robot.client, 2*time.Minute)
+		sendAfter(root.client, 13*time.Hour)
 
 		root = r.logIn("root")
-		root.get("/images/team-a/api:v1").want(200)
+		root.get("/images/app:v1").want(200)
 		root.get("/robots/late").want(404)
 	})
 }
@@ -380,12 +390,12 @@ func TestPauseAndResumeActOnTheTypedSites(t *testing.T) {
 		root.press(retyped.want(200, "you typed other sites", "Resume 1 site?").lacks("/sites/shop-1").findForm("resume-sites")).want(200)
 		root.get("/sites?state=paused").want(200, "/sites/shop-1", ">1</strong> of them paused").lacks("/sites/shop-2")
 
-		r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-3"})
+		r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-3", SiteEdit: admin.SiteEdit{Allow: []string{"team-a/**"}}})
 		root.press(resume).want(409, "other sites match", "/sites/shop-3")
 
 		r.operate(http.MethodPost, "site-pins", admin.SitePin{Site: "ship-*", Repo: "team-a/till"})
 		r.operate(http.MethodPost, "site-pins", admin.SitePin{Site: "office", Repo: "team-a/till", Tag: "beta"})
 		offers := root.follow(root.get(stablePage), "Pause sites…").want(200, ">ship-*</a>").lacks("<button>Pause", "office")
-		root.follow(offers, "shop-*").want(200, "Pause 3 sites?")
+		root.get("/rollout/pause"+offers.extract(`href="([^"]*)">shop-\*<`)).want(200, "Pause 3 sites?")
 	})
 }

@@ -37,7 +37,7 @@ func TestRetentionListsUntaggedImages(t *testing.T) {
 }
 
 func TestPagesFollowRetentionWhileItDeletes(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
 		r, b := newRetaining(t)
 		for _, tag := range strings.Fields("b1 b2 b3 v1 v2 v3 v4 v5 v6 v7 v8") {
 			r.pushImage("", "app", tag, "")
@@ -60,7 +60,7 @@ func TestPagesFollowRetentionWhileItDeletes(t *testing.T) {
 }
 
 func TestPagesShowThatTheGuardOfRetentionHolds(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
 		r, b := newRetaining(t)
 		for i := range 13 {
 			r.pushImage("", "app", fmt.Sprint("b", i), "")

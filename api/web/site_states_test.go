@@ -14,7 +14,7 @@ import (
 )
 
 func TestPagesDoNotTrustAReportThatALostNodeHasOutdated(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
 		hosts := simnet.Of(t)
 		r := newRegistry(t, nil)
 		polled := newRegistry(t, func(cfg *node.Config) {

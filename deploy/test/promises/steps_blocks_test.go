@@ -122,7 +122,14 @@ func (w *world) checkBlocks(ctx context.Context, _ step) error {
 		places := w.upOutside("")
 		for name, m := range map[string]*machine{"shop": w.shop, "ship": w.ship} {
 			isNamed := slices.ContainsFunc(list.Unconfirmed, func(site admin.LackingSite) bool { return site.Name == name })
-			if b.sites[m] || (!isNamed && errorOf(w.operator().Site(ctx, name)) == nil) {
+			site, siteErr := w.operator().Site(ctx, name)
+			if !isNamed && !b.sites[m] && site.State == admin.SitePending { // it knows no block, so it must lack the image
+				if _, err := m.registry.fetch(ctx, "/v2/"+b.repo+"/manifests/", "", b.image.Digest); err == nil {
+					return &violation{claimBlocked, fmt.Errorf("%s serves a blocked image, and the centre does not name it", name)}
+				}
+				continue
+			}
+			if b.sites[m] || (!isNamed && siteErr == nil) {
 				b.sites[m], places = true, append(places, m)
 			}
 		}

@@ -21,8 +21,11 @@ expect_paused() {
   [[ $paused == "$*" ]] || die "the paused sites are '$paused', and not '$*'"
 }
 
-# await FILE: waits until a story has created the file.
-await() { until [[ -e $1 ]]; do sleep 0.1; done; }
+# await_file FILE: waits until a story has created the file.
+await_file() {
+  local deadline=$((SECONDS + 120))
+  until [[ -e $1 ]] || ((SECONDS > deadline)); do sleep 0.1; done
+}
 
 mesh_start
 for image in pos/till:v{1,2,3,4} pos/menu:v1 pos/menu:v1; do push_new "$image" 1 amd64; done
@@ -90,7 +93,7 @@ see pos/till:test
 END
 
 say "web: the first page changes under the focus, and an image's page under typed text"
-(await "$work/focused" && manage tag pos/till:v4 stable && manage edge resume shop-1) >/dev/null &
+(await_file "$work/focused" && manage tag pos/till:v4 stable && manage edge resume shop-1) >/dev/null &
 browse ann <<END
 open /
 see 1 site is paused
@@ -101,7 +104,7 @@ miss is paused
 focused All sites
 stay
 END
-(await "$work/typed" && manage tag pos/till:v4 other) >/dev/null &
+(await_file "$work/typed" && manage tag pos/till:v4 other) >/dev/null &
 browse ann <<END
 open /images/pos/till:v4
 type New tag=half-typed

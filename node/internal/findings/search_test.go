@@ -96,7 +96,7 @@ func TestUnfetchedPlatformsOfImagesInUseAreUnknown(t *testing.T) {
 		f.want(f.search("musl").Unknown.String(), "1 platform of an image in use was never fetched or scanned")
 		stranger := newAdministrator()
 		stranger.MayPull = func(string) bool { return false }
-		f.want(f.searchAs(stranger, "musl").Unknown.String(), "")
+		f.want(f.searchAs(stranger, "musl").Unknown.String(), "images hidden from your account")
 
 		f.runs.Machines = map[running.Run][]running.Machine{{Repo: "a", Digest: index, Platform: "linux/arm64"}: nil}
 		f.want(f.search("musl").Unknown.String(), "1 image is not scanned")
@@ -192,7 +192,7 @@ func TestClientsSeeOnlyWhatTheyMay(t *testing.T) {
 		ann := api.FindingsViewer{Account: "ann", MayPull: func(repo string) bool { return repo == "own" }, MaySeeSites: func(string) bool { return false }}
 		answer := f.searchAs(ann, "musl")
 		f.want(formatImages(answer), "own:1 runs on m1")
-		f.want(answer.Unknown.String(), "1 scan has failed, locations hidden from your account")
+		f.want(answer.Unknown.String(), "1 scan has failed, images hidden from your account, locations hidden from your account")
 		if text := fmt.Sprintf("%#v", answer); answer.Total != 1 || strings.Contains(text, "private") || strings.Contains(text, "mute") {
 			f.Errorf("ann sees %s", text)
 		}

@@ -38,8 +38,24 @@ func (r blockRanks) countConfirmed(v siteView) (n int) {
 	return n
 }
 
-// mustConfirmBlocks is false for a site that has only a name. Its first list or bundle brings all blocks.
-func (v siteView) mustConfirmBlocks() bool { return v.mayHaveImages() || !v.known.Reported.IsZero() }
+// findNamedAt returns siteRecord.NamedAt for a site that is added or replaced.
+func (c *Centre) findNamedAt(r *records, name string) string {
+	old := r.sites[name]
+	if old == nil {
+		centre, _ := c.centreID() // without one, the site must confirm blocks like any other
+		return centre
+	}
+	if old.isEnrolled() || r.sent[name].Count > 0 || !r.summaryOf(old).Reported.IsZero() {
+		return ""
+	}
+	return old.NamedAt
+}
+
+// mustConfirmBlocks is false for a site that has only ever been a name. Its first list or bundle brings all blocks.
+// After a restore, any site may have got images of which this centre does not know.
+func (v siteView) mustConfirmBlocks() bool {
+	return !v.isNamedHere || v.mayHaveImages() || !v.known.Reported.IsZero()
+}
 
 // SurveyBlocks implements block.Fleet.
 func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.BlockList, error) {
@@ -86,6 +102,7 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	case v.hasOtherMachine():
 	case v.isOutdated():
 		why = fmt.Sprintf("blocks confirmed: %d of %d; its version is outdated: upgrade it", confirmed, all)
+	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
 		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a downstream site, may be missing one: "+
 			"run flotilla block list there", confirmed, all)

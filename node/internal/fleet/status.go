@@ -43,6 +43,7 @@ type siteView struct {
 	isUseKnown bool
 
 	hasSilentMember bool // a member has not answered the survey
+	isNamedHere     bool // siteRecord.NamedAt is this centre, since its last restore
 }
 
 // viewSites returns the selected sites, sorted by name, from the summaries and this node's memory.
@@ -65,6 +66,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 			isNew := known.LastContact.IsZero() && s.isRecent(s.Enrolled, now)
 			isOnline := isOnlineElsewhere || isNew || s.isRecent(known.LastContact, now)
 			views[i] = siteView{site: s, known: known, sent: r.sent[s.name], directives: e.directives.Hash, isOnline: isOnline, at: now}
+			views[i].isNamedHere = centre != "" && s.NamedAt == centre
 		}
 	})
 	unmatched := e.listUnmatchedPins()
