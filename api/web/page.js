@@ -41,7 +41,7 @@ document.addEventListener('submit', event => {
 // Pages that query other nodes refresh less often, to spare slow links. Hidden pages refresh when they are shown.
 const main = document.querySelector('main[data-every]')
 const late = document.getElementById('late')
-const controls = 'a[href], button, input:not([type=hidden]), [tabindex]'
+const focusable = 'a[href], button, input:not([type=hidden]), [tabindex]'
 
 function warn(text) {
   late.textContent = text
@@ -75,7 +75,7 @@ function replaceParts(parts) {
 function update(parts) {
   const focused = main.contains(document.activeElement) ? document.activeElement : null
   const typed = [...main.querySelectorAll('input')].filter(input => input.value !== input.defaultValue)
-  const findAll = identity => [...main.querySelectorAll(controls)].filter(control => identify(control) === identity)
+  const findAll = identity => [...main.querySelectorAll(focusable)].filter(control => identify(control) === identity)
   const place = control => {
     const identity = identify(control)
     return { control, identity, index: findAll(identity).indexOf(control) }

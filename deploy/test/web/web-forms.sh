@@ -116,7 +116,7 @@ see Set the tag pos/till:half-typed?
 END
 
 say "web: an auditor reads a rollout, and what retention will delete"
-manage settings set keep-untagged 2d >/dev/null
+manage settings set keep-untagged 2d --yes >/dev/null
 browse eve <<END
 open /images/pos/till:stable
 see may not pull this image

@@ -60,7 +60,7 @@ In the column BY, "operator" is someone who used the mesh's secret instead of an
 			if len(list.Groups) == 0 && query.List != "" {
 				noMatch = fmt.Errorf("no pin for sites has the image list %s, or you may see none of its images", query.List)
 			} else if len(list.Groups) == 0 && len(args) > 0 {
-				noMatch = fmt.Errorf("no release matches %s; name a tag that moves between images, such as stable, or the patterns of a pin, or an image list with --list", args[0])
+				noMatch = fmt.Errorf("no release matches %s among those that you may list; name a tag that moves between images, such as stable, or the patterns of a pin, or an image list with --list", args[0])
 			}
 			cli.PrintWarnings(c, list.Warnings)
 			printText := func(out io.Writer, list admin.ReleaseList) error { return printReleases(c, out, list) }

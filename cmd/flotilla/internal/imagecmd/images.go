@@ -59,7 +59,7 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 			}
 			var noMatch error
 			if len(all.Images) == 0 && len(args) > 0 {
-				noMatch = fmt.Errorf("no image matches %s", args[0])
+				noMatch = fmt.Errorf("no image matches %s among those that you may list", args[0])
 			}
 			if noMatch != nil && asJSON { // released scripts test the empty list, and expect success
 				cli.Warnf(c, "%v", noMatch)
@@ -114,7 +114,7 @@ func formatImageSize(t admin.TagInfo) string {
 
 func printImages(out io.Writer, list admin.ImageList) error {
 	if len(list.Images) == 0 {
-		_, err := fmt.Fprintln(out, "no images")
+		_, err := fmt.Fprintln(out, "no images that you may list")
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
@@ -254,7 +254,7 @@ func fetchHistory(ctx context.Context, r *cli.Remote, filter frame.ImageName, n 
 
 func printHistory(out io.Writer, list admin.HistoryList) error {
 	if len(list.Changes) == 0 {
-		_, err := fmt.Fprintln(out, "no changes")
+		_, err := fmt.Fprintln(out, "no changes in the repositories that you may list")
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)

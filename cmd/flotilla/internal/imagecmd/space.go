@@ -58,7 +58,7 @@ the reason why it is kept, or the day on which it will be deleted.`,
 			}
 			var noMatch error
 			if len(list.Repositories) == 0 && len(args) > 0 {
-				noMatch = fmt.Errorf("no repository matches %s", args[0])
+				noMatch = fmt.Errorf("no repository matches %s among those that you may list", args[0])
 			}
 			return cli.PrintMatches(c, asJSON, list, printSpace, noMatch)
 		},
@@ -75,7 +75,7 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 		defer fmt.Fprintf(out, "\nbucket %s: %s\n", b.URL, b.DescribeUsage())
 	}
 	if len(list.Repositories) == 0 {
-		_, err := fmt.Fprintln(out, "no repositories")
+		_, err := fmt.Fprintln(out, "no repositories that you may list")
 		return err
 	}
 	rows := slices.Clone(list.Repositories)
