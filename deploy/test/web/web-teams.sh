@@ -46,8 +46,9 @@ END
 
 for scripts in true false; do
   say "web: a team's administrator adds, rotates and removes a robot; scripts: $scripts"
-  # With scripts, a reload loads the form's page. Without them it sends the form again, and gets the same secret.
-  if $scripts; then after_reload='Rotate the secret'; else after_reload='The old secret works until'; fi
+  # With scripts, a reload loads the form's page. Without them it sends the form again: the same node repeats its answer, and
+  # another refuses. Either way, the secret that was shown must remain the newest.
+  if $scripts; then after_reload='Rotate the secret'; else after_reload='works until'; fi
   "$WEBCHECK" -out "$pictures/team" -scripts=$scripts -refusals -login "$ann:a long password" "$site" <<END
 width 375
 press Teams
@@ -86,6 +87,7 @@ run bash $work/answers shop+deploy second 200
 press Revoke the old secret now
 see The old secret was revoked
 run bash $work/answers shop+deploy first 401
+run bash $work/answers shop+deploy second 200
 press Continue
 type Type its name=shop+deploy
 enter
