@@ -46,6 +46,8 @@ type siteRecord struct {
 	// Claimed is when another machine was refused this name, and Claimant is the hash of its secret.
 	Claimed  time.Time `json:"claimed,omitzero"`
 	Claimant string    `json:"claimant,omitempty"`
+	// NamedAt is the centreID under which the name was new. It is empty if an earlier machine may have had images.
+	NamedAt string `json:"namedAt,omitempty"`
 }
 
 // site is one revision of a site's record. It is immutable.

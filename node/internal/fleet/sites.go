@@ -124,6 +124,7 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 		}
 		profile, err := applyEdit(old.SiteProfile, request.SiteEdit)
 		record := siteRecord{SiteProfile: profile, TokenHash: sitelist.HashSecret(token.Token), TokenExpires: token.Expires, TokenBy: actor}
+		record.NamedAt = c.findNamedAt(r, request.Name)
 		return []metadata.SiteChange{
 			putRecord(sitePrefix+request.Name, record, old.revision),
 			deleteRecord(summaryPrefix + request.Name), deleteRecord(sentPrefix + request.Name), deleteRecord(tombstonePrefix + request.Name),

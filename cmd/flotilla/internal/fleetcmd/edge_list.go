@@ -83,7 +83,7 @@ DETAILS begins with the image version that the site serves, and the desired one 
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	addLabelSelectorFlag(c, &query.Labels)
-	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
+	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", ")+"; or paused")
 	c.Flags().BoolVar(&showsCost, "cost", false, "also print how much the sites downloaded for their last updates")
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
 	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
