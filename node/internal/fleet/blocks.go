@@ -38,6 +38,25 @@ func (r blockRanks) countConfirmed(v siteView) (n int) {
 	return n
 }
 
+// findNamedAt returns siteRecord.NamedAt for a site that is added or replaced.
+func (c *Centre) findNamedAt(r *records, name string) string {
+	old := r.sites[name]
+	if old == nil {
+		centre, _ := c.centreID() // without one, the site must confirm blocks like any other
+		return centre
+	}
+	if old.isEnrolled() || r.sent[name].Count > 0 || !r.summaryOf(old).Reported.IsZero() {
+		return ""
+	}
+	return old.NamedAt
+}
+
+// mustConfirmBlocks is false for a site that has only ever been a name. Its first list or bundle brings all blocks.
+// After a restore, any site may have got images of which this centre does not know.
+func (v siteView) mustConfirmBlocks() bool {
+	return !v.isNamedHere || v.mayHaveImages() || !v.known.Reported.IsZero()
+}
+
 // SurveyBlocks implements block.Fleet.
 func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.BlockList, error) {
 	list := admin.BlockList{Blocks: slices.Clone(own)}
@@ -46,8 +65,14 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	if err := cmp.Or(rankErr, err); err != nil {
 		return list, err
 	}
+	total := 0
 	sitesByCount := make([]int, len(own)+1)
 	for _, v := range found.sites {
+		if !v.mustConfirmBlocks() {
+			continue
+		}
+		total++
+
 		n := ranks.countConfirmed(v)
 		sitesByCount[n]++
 		if n < len(own) {
@@ -60,10 +85,10 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	list.Indirect = found.sumIndirectSites()
 	list.Lost = countLostBlocks(found.sites)
 	addRunningAt(&list, found, ranks)
-	confirmed := len(found.sites)
+	confirmed := total
 	for i := range list.Blocks {
 		confirmed -= sitesByCount[i]
-		list.Blocks[i].Sites = admin.BlockSites{Total: len(found.sites), Confirmed: confirmed}
+		list.Blocks[i].Sites = admin.BlockSites{Total: total, Confirmed: confirmed}
 	}
 	if len(found.silent) > 0 {
 		list.Warnings = []string{"no answer from " + strings.Join(found.silent, ", ") + ": more sites may have confirmed there"}
@@ -135,7 +160,8 @@ func (c *Centre) CountUnconfirmed(own []admin.Block) int {
 	if rankErr != nil || err != nil {
 		return c.CountSites()
 	}
-	return len(slices.DeleteFunc(views, func(v siteView) bool { return ranks.countConfirmed(v) == len(own) }))
+	isSettled := func(v siteView) bool { return !v.mustConfirmBlocks() || ranks.countConfirmed(v) == len(own) }
+	return len(slices.DeleteFunc(views, isSettled))
 }
 
 // CountUnheardSinceRestore implements block.Fleet.

@@ -43,6 +43,7 @@ type siteView struct {
 	isUseKnown bool
 
 	hasSilentMember bool // a member has not answered the survey
+	isNamedHere     bool // siteRecord.NamedAt is this centre, since its last restore
 }
 
 // viewSites returns the selected sites, sorted by name, from the summaries and this node's memory.
@@ -65,6 +66,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 			isNew := known.LastContact.IsZero() && s.isRecent(s.Enrolled, now)
 			isOnline := isOnlineElsewhere || isNew || s.isRecent(known.LastContact, now)
 			views[i] = siteView{site: s, known: known, sent: r.sent[s.name], directives: e.directives.Hash, isOnline: isOnline, at: now}
+			views[i].isNamedHere = centre != "" && s.NamedAt == centre
 		}
 	})
 	unmatched := e.listUnmatchedPins()
@@ -259,9 +261,10 @@ func (v siteView) describe() admin.Site {
 
 // ListSites implements api.Fleet.
 func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.SiteList, error) {
+	filters := append(admin.SiteStates(), admin.PausedSites)
 	for _, state := range query.States {
-		if !slices.Contains(admin.SiteStates(), state) {
-			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(admin.SiteStates(), ", "))
+		if !slices.Contains(filters, state) {
+			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(filters, ", "))
 		}
 	}
 	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
@@ -281,8 +284,15 @@ func (c *Centre) buildSiteList(found survey, query admin.SiteQuery, limit int) (
 		state, _ := v.state()
 		list.Counts[state]++
 		costs.addLastUpdate(v)
+
+		isSelected := len(query.States) == 0 || slices.Contains(query.States, state)
+		if v.site.Settings.IsPaused() {
+			list.Paused++
+			isSelected = isSelected || slices.Contains(query.States, admin.PausedSites)
+		}
+
 		switch {
-		case v.site.name <= query.After, len(query.States) > 0 && !slices.Contains(query.States, state):
+		case v.site.name <= query.After, !isSelected:
 		case len(list.Sites) < limit:
 			page = append(page, v)
 			v.known = v.known.withoutImages()
