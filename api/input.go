@@ -30,7 +30,7 @@ func (s *server) findStrictOperation(r *http.Request) (op openapi.Operation, isS
 
 	op, isDeclared := s.operations[formatRoute(r)]
 	switch op.ID {
-	case "enrolSite", "putSiteReport", "recordSiteInventory", "reportMachine":
+	case "enrolSite", "putSiteReport", "putSiteLogbook", "recordSiteInventory", "reportMachine":
 		// Sites and agents of later versions report more than this one knows.
 		return op, false
 	}

@@ -29,6 +29,7 @@ const (
 	siteReportRoute    = "site report"
 	siteEnrolRoute     = "site enrol"
 	siteManifestsRoute = "site manifests"
+	siteLogbookRoute   = "site logbook"
 )
 
 // Limits for one site at one node, so that a stolen site cannot use up the limits for all. A few polls
@@ -93,7 +94,7 @@ func isOpenToSites(route, path string) bool {
 	switch route {
 	case "manifest", "blob", "tags", "referrers", "base", "catalog", "extensions":
 		return strings.HasPrefix(path, "/v2") // the admin API has a route "tags" too, which names accounts
-	case SiteListRoute, siteReportRoute, siteManifestsRoute:
+	case SiteListRoute, siteReportRoute, siteManifestsRoute, siteLogbookRoute:
 		return true
 	}
 	return false
@@ -222,7 +223,8 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	if err := s.Auth.Enter(requestStateFrom(r).principal); err != nil { // the body may have taken a while
 		return s.addAuthChallenge(w, r, err)
 	}
-	if err := s.Fleet.RecordReport(site, report.Trim()); err != nil {
+	report = report.Trim()
+	if err := s.Fleet.RecordReport(site, report); err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
 	response := sitelist.ReportResponse{
@@ -230,6 +232,7 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 		WantsCost: s.Fleet.WantsCost(site),
 		WantsRuns: s.Fleet.WantsRuns(site),
 	}
+	response.LogbookAfter, response.WantsLogbook = s.Admin.Logbooks.WantsEntries(site, report.Logbook)
 	if response != (sitelist.ReportResponse{}) {
 		return writeJSON(w, http.StatusOK, response)
 	}

@@ -32,8 +32,18 @@ func (c *Catalog) ChangeSites(ctx context.Context, actor string, changes ...Site
 	return c.writeAndAwaitMembers(ctx, "change sites", &wire.Command{Actor: actor, Op: &wire.Command_Sites{Sites: op}})
 }
 
+// UnlistedSitePrefix begins the keys of the site records that SiteRecords returns only by name. A member below
+// LevelWaiting reads them all when it starts.
+const UnlistedSitePrefix = state.UnlistedSitePrefix
+
+// SiteRecordKeys returns the keys of the site records in the local replica that begin with prefix, in order.
+func (c *Catalog) SiteRecordKeys(prefix string) ([]string, error) {
+	keys, err := c.state.SiteRecordKeys(prefix)
+	return keys, wrapReadError("sites", err)
+}
+
 // SiteRecords returns those of the site records with the given keys that exist in the local replica,
-// or all if keys is nil.
+// or all without UnlistedSitePrefix if keys is nil.
 func (c *Catalog) SiteRecords(keys []string) ([]Setting, error) {
 	records, err := c.state.SiteRecords(keys)
 	return records, wrapReadError("sites", err)

@@ -24,6 +24,7 @@
 //	wiring_edge.go            connects package edge
 //	wiring_survival.go        connects package survival
 //	wiring_fleet.go           connects package fleet
+//	wiring_logbook.go         connects package logbook, at a centre
 //	wiring_forecast.go        connects package forecast
 //	wiring_retention.go       connects packages retention and deletion
 //	wiring_bundles.go         connects package bundle

@@ -57,6 +57,7 @@ func (n *Node) listFeatures() []feature {
 		n.mirrorFeature(),
 		n.prefetchFeature(),
 		n.fleetFeature(),
+		n.logbookFeature(),
 		n.spaceFeature(),
 		n.retentionFeature(),
 		n.edgeFeature(),

@@ -49,6 +49,7 @@ type timing struct {
 	siteSecond             time.Duration // see edge.SiteConfig.Second
 	siteEvaluationInterval time.Duration
 	siteSummaryInterval    time.Duration
+	logbookInterval        time.Duration
 
 	createsShardsAtStart bool // otherwise pushes create the blob folders that they need
 }

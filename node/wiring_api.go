@@ -58,6 +58,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Findings:  n.findings,
 			Bucket:    n.bucket,
 			Failover:  n.failover,
+			Logbooks:  n.logbooks,
 			Sections:  n.featureSections(),
 
 			MirrorEditor:     n.mirror,

@@ -120,6 +120,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 
 		ListContainers:    n.machines.ListContainers,
 		ListMachineImages: n.machines.ListImages,
+		Logbook:           edge.LogbookConfig{Catalog: n.catalog, TakeTraffic: n.mirror.TakeCentreTraffic},
 		Day:               n.catalog.LinkAge(),
 	}
 	if n.cfg.Deltas != "never" {

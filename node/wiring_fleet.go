@@ -56,6 +56,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		ReadWithheld:    findings.ReadRepository,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		NotePull:        n.pulls.Note,
+		StoreLogbook:    n.logbooks.StoreEntries,
 		Day:             n.catalog.LinkAge(),
 		Log:             n.log,
 

@@ -55,6 +55,8 @@ type Receipt struct {
 	// Applied is the Raft index of the site, which orders its receipts even if its clock is set back.
 	Applied uint64          `json:"applied"`
 	Report  sitelist.Report `json:"report"` // its Instance is the ID of the site's mesh
+	// Logbook has all entries of the site's logbook, as in a sitelist.LogbookUpload.
+	Logbook []byte `json:"logbook,omitempty"`
 }
 
 // BundleKey is a public key that signs bundles.

@@ -83,6 +83,7 @@ func newAdmin() api.Admin {
 		Retention:      Retention{},
 		Explainer:      ImageExplainer{},
 		Findings:       Findings{},
+		Logbooks:       Logbooks{},
 
 		Forecast: func(context.Context, admin.ForecastQuery) (admin.Forecast, error) {
 			return admin.Forecast{}, oci.ErrUnsupported

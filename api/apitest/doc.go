@@ -6,5 +6,6 @@
 //	store.go       one disk in the place of a mesh's blobs, uploads and zones
 //	mirror.go      a mirror without upstreams
 //	features.go    the features that pushes, pulls and pages consult
+//	logbooks.go    a centre without logbooks
 //	operations.go  the other operations of the admin API
 package apitest

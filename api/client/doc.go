@@ -33,6 +33,7 @@
 //	edge_status.go  how a site follows its centre
 //	pins.go         pins
 //	sites.go        sites that follow the mesh, their tokens and their pins
+//	logbook.go      what sites have served, run and downloaded in the past
 //	mirror.go       upstreams and syncs
 //	webhooks.go     webhooks
 //	edits.go        adding an entry, with fields that are cleared if it exists

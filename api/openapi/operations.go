@@ -280,6 +280,14 @@ func listSiteOperations() []operation {
 				listParam("image", "REPO:TAG or REPO@DIGEST. Name all images of a release.").asRequired(), site, labels,
 				listParam("platform", "Platforms such as linux/arm64, in place of those of the sites' pins."),
 			}, nil, 200, admin.Forecast{}},
+		{"GET /site-usage", "sumSiteUsage", forAuditors, "Add up the traffic of sites in a month", params{
+			site, labels, textParam("month", "A month such as 2027-03. The default is the current one."), afterParam(),
+		}, nil, 200, admin.UsageReport{}},
+		{"GET /site-log", "getSiteLog", forAuditors, "Get the logbook of a site",
+			params{textParam("site", "The name of the site.").asRequired()}, nil, 200, admin.SiteLog{}},
+		{"GET /site-history", "locateImageAtTime", forAuditors, "Tell which sites served and ran an image at one time", params{
+			repoParam(), refParam(), textParam("at", "A time as in RFC 3339.").asRequired(), site, labels, afterParam(),
+		}, nil, 200, admin.ImageAtTime{}},
 		{"GET /site-tokens", "listSiteTokens", forAuditors, "List the reusable enrolment tokens", nil, nil, 200, admin.SiteTokenList{}},
 		{"POST /site-tokens", "addSiteToken", forAdmins, "Add a reusable enrolment token", nil, admin.NewSiteToken{}, 201, admin.EnrolmentToken{}},
 		{"DELETE /site-tokens/{token}", "removeSiteToken", forAdmins, "Remove a reusable enrolment token", nil, nil, 200, admin.SitesChanged{}},
@@ -306,6 +314,8 @@ func listEdgeOperations() []operation {
 		{"POST /edge/manifests", "getSiteManifests", forSites, "Get many manifests in one response", nil,
 			sitelist.ManifestsRequest{}, 200, sitelist.ManifestsResponse{}},
 		{"PUT /edge/report", "putSiteReport", forSites, "Report the site's state; a 200 asks for use.images", nil, sitelist.Report{}, 204, nil},
+		{"PUT /edge/logbook", "putSiteLogbook", forSites, "Send the entries of the logbook that the centre has asked for", nil,
+			sitelist.LogbookUpload{}, 204, nil},
 		{"GET /edge/status", "getEdgeStatus", forAdminsUnlessOpen, "Show how this mesh follows its centre; 404 if it is no site",
 			params{textParam("repo", "A repository about which the site asks its centre whether it may pull from it.")}, nil, 200, admin.EdgeStatus{}},
 	}

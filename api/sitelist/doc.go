@@ -21,5 +21,6 @@
 //	runs.go       which of its images are ready there, and which blocked ones run
 //	use.go        the images that a site runs or serves beside its list
 //	cost.go       what the last update has taken on a site's link
+//	logbook.go    how a site's logbook reaches its centre
 //	routes.go     paths, parameters and intervals
 package sitelist

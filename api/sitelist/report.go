@@ -101,6 +101,8 @@ type Report struct {
 	// a change, and when the centre has asked for it with a ReportResponse.
 	CostID string `json:"costID,omitempty"`
 	Cost   *Cost  `json:"cost,omitempty"`
+	// Logbook names the last entry of the site's logbook. It is empty if the site keeps none.
+	Logbook string `json:"logbook,omitempty"`
 }
 
 // OwnSites counts the sites that follow a site directly. It adds nothing up from further below, because meshes may follow
@@ -167,6 +169,9 @@ func (r Report) Trim() Report {
 	if !isWord(r.CostID) {
 		r.CostID = ""
 		r.Cost = nil
+	}
+	if !isWord(r.Logbook) {
+		r.Logbook = ""
 	}
 	if r.Cost != nil {
 		r.Cost = new(r.Cost.Trim())

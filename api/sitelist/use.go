@@ -38,6 +38,10 @@ type ReportResponse struct {
 	WantsUse  bool `json:"wantsUse"`            // the next report should have Use.Images
 	WantsCost bool `json:"wantsCost,omitempty"` // the next report should have the Cost
 	WantsRuns bool `json:"wantsRuns,omitempty"` // the next report should have the Runs
+
+	// WantsLogbook asks for a LogbookUpload with the entries that follow LogbookAfter, or with all if that is empty.
+	WantsLogbook bool   `json:"wantsLogbook,omitempty"`
+	LogbookAfter string `json:"logbookAfter,omitempty"`
 }
 
 // Limit returns u with as many images as a report allows and maxBytes of JSON hold, and with their hash. Running ones come first.

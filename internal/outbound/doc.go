@@ -6,6 +6,7 @@
 //	proxy.go        ProxyError: the refusal of a forward proxy
 //	race.go         staggered attempts to connect and to shake hands
 //	socket.go       access to the descriptor of a connection
+//	meter.go        counts the bytes of connections, as the link carries them
 //	socket_*.go     the kernel's limits for unacknowledged and unread bytes
 //	transport.go    Transport: gives up the connection of a request that timed out
 //	window.go       Window: lets a slow reader slow its link at once

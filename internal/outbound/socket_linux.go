@@ -41,3 +41,23 @@ func limitUnreadBytes(conn net.Conn, limit int) {
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, clamp)
 	})
 }
+
+// readSocketCounts returns zeros unless conn is an open TCP socket.
+func readSocketCounts(conn net.Conn) (counts socketCounts) {
+	const ipv4Headers, ipv6Headers = 52, 72 // with TCP's timestamps
+
+	ControlSocket(conn, func(fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err != nil {
+			return
+		}
+
+		perPacket := int64(ipv4Headers)
+		if address, ok := conn.RemoteAddr().(*net.TCPAddr); ok && address.IP.To4() == nil {
+			perPacket = ipv6Headers
+		}
+		counts.payload = int64(info.Bytes_received + info.Bytes_sent)
+		counts.headers = perPacket * (int64(info.Segs_in) + int64(info.Segs_out))
+	})
+	return counts
+}

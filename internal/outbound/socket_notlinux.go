@@ -12,3 +12,5 @@ func setAckTimeout(net.Conn, time.Duration) {}
 
 // limitUnreadBytes leaves the window to the system's own tuning.
 func limitUnreadBytes(net.Conn, int) {}
+
+func readSocketCounts(net.Conn) socketCounts { return socketCounts{} }

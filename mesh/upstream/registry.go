@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/queue"
 )
 
@@ -46,6 +47,8 @@ type Config struct {
 	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
 	// too. The default is 4 MiB.
 	ReceiveWindow int
+	// Meter is optional, and counts the bytes of this client's own connections.
+	Meter *outbound.Meter
 	// Queue orders the requests. All clients of one registry should share one. By default, the client has its own.
 	Queue *queue.Queue
 	// Borrowed is optional. It has open connections to the registry, which spare the handshakes, and gets
@@ -134,6 +137,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
 	}
 	net.setReceiveWindow(cfg.ReceiveWindow)
+	net.setMeter(cfg.Meter)
 	if cfg.ReceiveWindow == 0 && len(cfg.ClientCert) == 0 {
 		net.borrowed = cfg.Borrowed
 	}

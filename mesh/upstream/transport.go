@@ -123,6 +123,22 @@ func (n *guardedTransport) setReceiveWindow(bytes int) {
 	}
 }
 
+// setMeter applies Config.Meter before the first request.
+func (n *guardedTransport) setMeter(meter *outbound.Meter) {
+	if meter == nil {
+		return
+	}
+	for _, t := range []*outbound.Transport{n.direct, n.unshared, n.guarded, n.guardedUnshared, n.proxied} {
+		inspect := t.WrapConn
+		t.WrapConn = func(conn net.Conn) net.Conn {
+			if inspect != nil {
+				conn = inspect(conn)
+			}
+			return meter.Wrap(conn)
+		}
+	}
+}
+
 func (n *guardedTransport) closeIdleConnections() {
 	n.direct.CloseIdleConnections()
 	n.unshared.CloseIdleConnections()

@@ -13,7 +13,26 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// SiteRecords returns those of the site records with the given keys that exist, or all if keys is nil.
+// UnlistedSitePrefix begins the keys of the site records that are too large to be read together. They sort last.
+const UnlistedSitePrefix = "~"
+
+// SiteRecordKeys returns the keys of the site records that begin with prefix, in order.
+func (s *State) SiteRecordKeys(prefix string) (keys []string, err error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, err
+	}
+	defer s.mu.RUnlock()
+
+	err = scanPrefix(db, siteKey(prefix), func(rest, _ []byte) (bool, error) {
+		keys = append(keys, prefix+string(rest))
+		return true, nil
+	})
+	return keys, err
+}
+
+// SiteRecords returns those of the site records with the given keys that exist. If keys is nil, it returns all that
+// precede UnlistedSitePrefix.
 func (s *State) SiteRecords(keys []string) (records []Setting, err error) {
 	db, err := s.acquireDB()
 	if err != nil {
@@ -26,7 +45,12 @@ func (s *State) SiteRecords(keys []string) (records []Setting, err error) {
 		return err
 	}
 	if keys == nil {
-		err = scanPrefix(db, siteKey(""), func(key, v []byte) (bool, error) { return true, add(string(key), v) })
+		err = scanPrefix(db, siteKey(""), func(key, v []byte) (bool, error) {
+			if bytes.HasPrefix(key, []byte(UnlistedSitePrefix)) {
+				return false, nil
+			}
+			return true, add(string(key), v)
+		})
 		return records, err
 	}
 	for _, key := range keys {

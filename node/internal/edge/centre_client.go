@@ -287,3 +287,9 @@ func (c *centreClient) report(ctx context.Context, as credentials, report siteli
 	})
 	return response, err
 }
+
+func (c *centreClient) uploadLogbook(ctx context.Context, as credentials, entries []byte) error {
+	const timePerByte = time.Millisecond // base64 on a link of 16 kbit/s
+	uploadTime := time.Duration(len(entries)) * timePerByte
+	return c.call(ctx, http.MethodPut, sitelist.LogbookPath, as, sitelist.LogbookUpload{Entries: entries}, uploadTime, nil)
+}

@@ -34,9 +34,11 @@ var errNoLentConnection = errors.New("no connection of a poll is free")
 type centreConnections struct {
 	network network.Network
 	tls     *tls.Config
-	bytes   atomic.Int64 // sent and received; the copier counts what it receives itself
-	own     atomic.Pointer[connectionPool]
-	lent    atomic.Pointer[connectionPool] // nil if there is none
+	// A connection counts for bytes until it is lent, and then for lentBytes.
+	bytes, lentBytes outbound.Meter
+
+	own  atomic.Pointer[connectionPool]
+	lent atomic.Pointer[connectionPool] // nil if there is none
 }
 
 func newCentreConnections(on network.Network, ca []byte) *centreConnections {
@@ -75,7 +77,8 @@ func (c *centreConnections) lendToCopier() {
 	p.isLent.Store(true)
 	for _, conn := range p.listOpen() {
 		conn.extendDeadline() // also of the read that is waiting
-		growReceiveBuffer(conn.Conn, lentWindow)
+		conn.MoveTo(&c.lentBytes)
+		growReceiveBuffer(conn.MeteredConn.Conn, lentWindow)
 	}
 	c.lent.Store(p)
 }
@@ -102,7 +105,7 @@ func (c *centreConnections) close() {
 // connectionPool is a transport with its connections. Once it is lent, it opens no more.
 type connectionPool struct {
 	transport *outbound.Transport
-	bytes     *atomic.Int64 // counts both directions until the pool is lent
+	bytes     *outbound.Meter // of new connections
 	isLent    atomic.Bool
 
 	mu   sync.Mutex // guards open
@@ -121,7 +124,7 @@ func (p *connectionPool) refuseOnceLent(dial dialFunc) dialFunc {
 }
 
 func (p *connectionPool) add(raw net.Conn) net.Conn {
-	conn := &pooledConn{raw, p}
+	conn := &pooledConn{p.bytes.Wrap(raw), p}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.open[conn] = true
@@ -148,15 +151,9 @@ func (p *connectionPool) close() {
 	}
 }
 
-func (p *connectionPool) count(n int) {
-	if !p.isLent.Load() {
-		p.bytes.Add(int64(n))
-	}
-}
-
 // pooledConn is a connection of a connectionPool.
 type pooledConn struct {
-	net.Conn
+	*outbound.MeteredConn
 	pool *connectionPool
 }
 
@@ -168,20 +165,12 @@ func (c *pooledConn) Read(p []byte) (int, error) {
 	if c.pool.isLent.Load() {
 		c.extendDeadline()
 	}
-	n, err := c.Conn.Read(p)
-	c.pool.count(n)
-	return n, err
-}
-
-func (c *pooledConn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
-	c.pool.count(n)
-	return n, err
+	return c.MeteredConn.Read(p)
 }
 
 func (c *pooledConn) Close() error {
 	c.pool.mu.Lock()
 	delete(c.pool.open, c)
 	c.pool.mu.Unlock()
-	return c.Conn.Close()
+	return c.MeteredConn.Close()
 }

@@ -66,9 +66,10 @@ func (f *follower) requestManifests(ctx context.Context, refs []sitelist.Manifes
 	pool := connections.own.Load()
 	before := connections.bytes.Load()
 	manifests, err := f.centre.fetchManifests(ctx, link.as, refs)
-	if pool.isLent.Load() { // a new list has arrived meanwhile, and the pool has stopped counting
+	linkBytes := connections.bytes.Load() - before
+	if pool.isLent.Load() { // a new list has arrived meanwhile, and the pool counts together with its blobs
 		for _, m := range manifests {
-			connections.bytes.Add(int64(len(m.Body)))
+			linkBytes += int64(len(m.Body))
 		}
 	}
 
@@ -77,7 +78,7 @@ func (f *follower) requestManifests(ctx context.Context, refs []sitelist.Manifes
 		f.noBatchesUntil = time.Now().Add(f.scale(batchRetryDelay))
 		f.mu.Unlock()
 	}
-	return manifests, connections.bytes.Load() - before, err
+	return manifests, linkBytes, err
 }
 
 // unusableListError means that the centre has answered, but the site cannot use the list.

@@ -209,6 +209,7 @@ func (f *follower) runReports(ctx context.Context) {
 		runs.addTo(&report)
 		report.OwnSites = ownSites.count(ctx) // an earlier count may precede the tags that this report confirms
 		report.CostID = costID
+		report.Logbook = f.readLogbookMark()
 		if costID != costAtCentre || isCostWanted {
 			report.Cost = &cost
 		}
@@ -221,6 +222,7 @@ func (f *follower) runReports(ctx context.Context) {
 		use.recordResponse(report.Use, response)
 		runs.recordResponse(report, response)
 		stages.record(report)
+		f.requestLogbookUpload(response)
 		ownSites.sent = report.OwnSites
 		costAtCentre = costID
 		isCostWanted = response.WantsCost && report.Cost == nil

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
+	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -84,6 +85,7 @@ type SiteConfig struct {
 	NewCopier func(mirror.ListLimits) (CentreCopier, error)
 	Disk      func() Disk
 	Meter     *cost.Meter // counts this node's downloads
+	Logbook   LogbookConfig
 	// DeltaFormats names the formats of deltas that this node accepts, if any.
 	DeltaFormats []string
 	// FindMinWholeSize, if set, returns the size from which this node would download a layer without a delta if its centre
@@ -127,6 +129,7 @@ type Site struct {
 	started  time.Time // of instance
 	clock    *centreClock
 	record   settings.Cache[centreRecord]
+	logbook  logbookState
 
 	wakeElection chan struct{}
 
@@ -152,8 +155,8 @@ func (s *Site) scale(d time.Duration) time.Duration {
 	return time.Duration(d.Seconds() * float64(s.cfg.Second))
 }
 
-// follower is the state of the poller while it uses one route. Five goroutines share it: they poll, copy, report,
-// try offered addresses, and store the cost.
+// follower is the state of the poller while it uses one route. Six goroutines share it: they poll, copy, report,
+// try offered addresses, store the cost, and send the logbook.
 type follower struct {
 	*Site
 	route      route
@@ -162,6 +165,9 @@ type follower struct {
 	costs      *cost.Recorder
 	wakeCopy   chan struct{}
 	wakeReport chan struct{}
+
+	trafficBefore logbook.Traffic // the mirror's counters at the start
+	logbookWanted chan string     // see requestLogbookUpload
 
 	mu sync.Mutex // guards the fields below
 	linkState
@@ -177,6 +183,7 @@ func (f *follower) follow(ctx context.Context) {
 	loops.Go(func() { f.runCopies(ctx) })
 	loops.Go(func() { f.runReports(ctx) })
 	loops.Go(func() { f.runMoves(ctx) })
+	loops.Go(func() { f.runLogbookUploads(ctx) })
 	loops.Go(func() { f.costs.Run(ctx, f.scale(costSaveInterval)) })
 	loops.Wait()
 }
@@ -186,6 +193,8 @@ func (s *Site) newFollower(via route) *follower {
 	f.centre = newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	f.usage = newUsageMeter(s.cfg.Settings)
 	f.costs = s.newCostRecorder()
+	f.trafficBefore = s.readMirrorTraffic()
+	f.logbookWanted = make(chan string, 1)
 	f.usage.observe(s.cfg.NodeID, f.receivedHere())
 	f.wait = sitelist.DefaultWait
 	return f
@@ -193,7 +202,8 @@ func (s *Site) newFollower(via route) *follower {
 
 // receivedHere returns the bytes that this node has exchanged with the centre so far.
 func (f *follower) receivedHere() int64 {
-	return f.cfg.Mirror.ReceivedFromCentre() + f.centre.connections.bytes.Load()
+	connections := f.centre.connections
+	return f.cfg.Mirror.ReceivedFromCentre() + connections.bytes.Load() + connections.lentBytes.Load()
 }
 
 // storedScope returns the site's own list and its state, which are zero before the first list.

@@ -112,7 +112,11 @@ func (s *Site) BuildReceipt(ctx context.Context) (receipt admin.Receipt, err err
 	}
 	receipt.Report.Use = s.findUseForInventory(ctx)
 	receipt.Report.OwnSites = s.countOwnSites(ctx)
+	receipt.Report.Logbook = s.readLogbookMark()
 	receipt.Report = s.completeReport(receipt.Report)
+	if err == nil {
+		receipt.Logbook, err = s.exportLogbook(ctx)
+	}
 	return receipt, err
 }
 

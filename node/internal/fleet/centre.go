@@ -56,6 +56,8 @@ type Config struct {
 	Directives []DirectiveSource
 	// NotePull counts an image as pulled now.
 	NotePull func(repo string, d digest.Digest)
+	// StoreLogbook is logbook.Archive.StoreEntries. It is required for inventories that have a logbook.
+	StoreLogbook func(ctx context.Context, site string, encoded []byte) (isStored bool, err error)
 	// LoadBlocks returns the blocks in force, which change only with Settings.
 	LoadBlocks func() (block.Set, error)
 	// ReadWithheld returns a repository that no pin selects, so that its changes cost the sites nothing, or "".

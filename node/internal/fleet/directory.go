@@ -155,7 +155,9 @@ func (d *directory) markChanged(keys []string) (hasSites bool) {
 	}
 	if d.changedKeys != nil {
 		for _, key := range keys {
-			d.changedKeys[key] = true
+			if !strings.HasPrefix(key, metadata.UnlistedSitePrefix) { // logbooks stay on the disk
+				d.changedKeys[key] = true
+			}
 		}
 	}
 	d.changes.Add(1)

@@ -24,6 +24,7 @@
 //	manifests.go  the manifests that go with an answer
 //	reports.go    what this node has heard from sites, and detection of clones
 //	inventories.go  the reports of sites without a link
+//	logbooks.go   what package logbook needs to know of sites; the logbooks of inventories
 //	summaries.go  stores some of that in Raft, and marks silent sites as offline
 //	survey.go     what all nodes have heard
 //	survey_use.go the part of that about images in use

@@ -54,6 +54,17 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 	if len(found.sites) == 0 {
 		return admin.SitesChanged{}, cmp.Or(err, errNoSuchSite(name))
 	}
+
+	// An inventory that comes late may still fill a gap, such as the last days of a replaced machine.
+	warnings, err := c.storeLogbook(ctx, name, inventory)
+	if err != nil {
+		return admin.SitesChanged{}, err
+	}
+	refusal := "the centre has a later report of %s, from %s UTC"
+	if hasLogbook(inventory) && warnings == nil {
+		refusal += "; only the logbook was taken from this inventory"
+	}
+
 	everywhere, err := c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		s := r.sites[name]
 		if s == nil {
@@ -64,7 +75,7 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 		next := observeInventory(inventory, serialPrefix(centre, s), r.sent[name], now)
 		next.Centre = centre
 		if next.precedes(known) {
-			return nil, oci.ErrDenied.Because("the centre has a later report of %s, from %s UTC", name, known.Reported.Format(time.DateTime))
+			return nil, oci.ErrDenied.Because(refusal, name, known.Reported.Format(time.DateTime))
 		}
 		if !next.Reported.After(known.Reported) {
 			next.Reported = known.Reported.Add(time.Millisecond)
@@ -74,7 +85,7 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 	if err == nil && inventory.Receipt != nil {
 		err = c.notePulls(map[*site]usedImages{found.sites[0].site: internImages(inventory.Receipt.Report.Use.Images)})
 	}
-	return admin.SitesChanged{Sites: 1, Everywhere: everywhere}, err
+	return admin.SitesChanged{Sites: 1, Everywhere: everywhere, Warnings: warnings}, err
 }
 
 func checkInventory(name string, inventory admin.Inventory) error {

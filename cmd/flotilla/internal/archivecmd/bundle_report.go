@@ -35,9 +35,11 @@ Make the inventory after the site has imported the bundle that you want to confi
 			if site == "" {
 				return cli.NewUsageError(errors.New("the inventory names no site, because the site has imported no bundle made with --site: add --site NAME"))
 			}
-			if _, err := r.Client().RecordInventory(c.Context(), site, inventory); err != nil {
+			recorded, err := r.Client().RecordInventory(c.Context(), site, inventory)
+			if err != nil {
 				return err
 			}
+			cli.PrintWarnings(c, recorded.Warnings)
 			details, err := r.Client().Site(c.Context(), site)
 			if err != nil {
 				return err

@@ -10,6 +10,7 @@
 //	where.go            where
 //	where_wait.go       where --zone, --wait and --fetch
 //	where_sites.go      where --site
+//	where_at.go         where --site --at
 //	where_tag.go        where --wait with a mirrored tag, or with NAME:TAG@DIGEST
 //	pins.go             pin
 //	pins_replace.go     refuses a list that replaces images with absent ones
@@ -18,6 +19,8 @@
 //	edge_file.go        --file, which writes a token as a site's machine file
 //	edge_list.go        edge list and show
 //	edge_cost.go        what updates have taken on the links, for several commands
+//	edge_usage.go       edge usage
+//	edge_log.go         edge log
 //	edge_forecast.go    edge forecast
 //	edge_trust.go       edge trust
 package fleetcmd

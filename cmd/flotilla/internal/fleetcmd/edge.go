@@ -32,6 +32,7 @@ desired tags. For trusted datacenters, use zones instead.`,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeForecastCommand(), edgeRemoveCommand(), edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand())
+	c.AddCommand(edgeUsageCommand(), edgeLogCommand())
 	return c
 }
 
