@@ -144,7 +144,7 @@ func TestLazyReadKeepsSiteBudget(t *testing.T) {
 			}
 			return nil
 		})
-		if n := mirror.ReceivedFromCentre(); n > size*101/100 {
+		if n := shop.received(0); n > size*101/100 {
 			t.Errorf("%d bytes came for a blob of %d", n, size)
 		}
 	})

@@ -120,9 +120,9 @@ func (n *Node) openSite() (*edge.Site, error) {
 
 		ListContainers:    n.machines.ListContainers,
 		ListMachineImages: n.machines.ListImages,
-		Logbook:           edge.LogbookConfig{Catalog: n.catalog, TakeTraffic: n.mirror.TakeCentreTraffic},
 		Day:               n.catalog.LinkAge(),
 	}
+	cfg.Logbook = edge.LogbookConfig{Catalog: n.catalog, TakeTraffic: n.mirror.TakeCentreTraffic, CountPulled: n.mirror.PulledFromCentre}
 	if n.cfg.Deltas != "never" {
 		cfg.DeltaFormats = mesh.ListDeltaFormats()
 		cfg.FindMinWholeSize = func() (int64, bool) { return n.blobs.FindMinWholeSize() }

@@ -54,6 +54,9 @@ func (s *schemaSet) describeType(t reflect.Type) object {
 	case reflect.Pointer:
 		return s.describeType(t.Elem())
 	case reflect.Slice:
+		if t.Elem().Kind() == reflect.Uint8 {
+			return object{"type": "string", "format": "byte"}
+		}
 		return object{"type": "array", "items": s.describeType(t.Elem())}
 	case reflect.Map:
 		return object{"type": "object", "additionalProperties": s.describeType(t.Elem())}

@@ -41,6 +41,9 @@ func (c *centreMeters) choose(u *upstreamConfig, list ListLimits) *outbound.Mete
 // started, for clients too. It is cheap enough for each read of a blob.
 func (m *Mirror) ReceivedFromCentre() int64 { return m.centre.pins.Load() + m.centre.pulls.Load() }
 
+// PulledFromCentre returns CentreTraffic.Pulls.
+func (m *Mirror) PulledFromCentre() int64 { return m.centre.pulls.Sample() }
+
 // TakeCentreTraffic returns the counts, with what only the kernel knows.
 func (m *Mirror) TakeCentreTraffic() CentreTraffic {
 	m.centre.mu.Lock()

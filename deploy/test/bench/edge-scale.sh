@@ -6,6 +6,9 @@
 # With two numbers, one centre with many sites runs beside up to ten with few, and their costs are compared. So both sizes are
 # measured at the same time and for equally long, however the machine's speed drifts.
 #
+# EDGE_LOGBOOKS=1 instead runs two centres with MANY sites, one after the other. The second has a full logbook for each site,
+# and its memory and its recalls are compared with those of the first.
+#
 # EDGE_IDLE (100) is the idle time in seconds: two polls of each site. Times need an idle machine; CPU times suffer less
 # from a busy one. 10,000 sites need a limit of 20,000 open files, and the default numbers 8 GiB of memory.
 set -euo pipefail
@@ -215,15 +218,19 @@ measure_churn() {
   row "log entries for both changes" "$(($(read_log_index) - before))" 0
 }
 
-# measure_block blocks the newest image, and rolls its tag back. The time includes the command.
-measure_block() {
+# recall NUMBER blocks the newest image, and rolls its tag back. The time in $answer includes the command.
+recall() {
   local image
   image=pos/app-0@$(administer inspect pos/app-0:stable --json | jq -r .digest)
   administer block add "$image" --reason 'corrupts receipts' --rollback >/dev/null &
   pid[block]=$!
-  simulate blocked
+  simulate "blocked $1"
   wait "${pid[block]}"
   unset "pid[block]"
+}
+
+measure_block() {
+  recall 1
   row "a block reaches 99 %, s" "${answer[0]}" 10 judge_named_goal "edge-scale/$sites/recall"
   row "sites that have not confirmed it" "$({ administer block list --json || true; } | jq '.unconfirmed | length')" 0
 }
@@ -253,16 +260,66 @@ stop_centre() {
   for i in "${nodes[@]}"; do end "node$i" || die "node $i ended with status $?; $(tail -n 5 "$work/node$i.log")"; done
 }
 
+count_missing_logbooks() { administer edge usage --json | jq '[.sites[] | select(.knownUntil == null)] | length'; }
+
+fill_logbooks() {
+  local turn
+  (cd "$root" && FULL_LOGBOOK=$work/logbook go test -count=1 -run '^TestFullBook' ./node/internal/logbook >/dev/null)
+  simulate "logbooks $work/logbook"
+  for ((turn = 0; turn < 20 && $(count_missing_logbooks) > 0; turn++)); do sleep 10; done
+  row "sites without a logbook of $(wc -c <"$work/logbook") bytes" "$(count_missing_logbooks)" 0
+}
+
+# measure_for_logbooks with|without: samples the memory and five recalls of a new centre.
+measure_for_logbooks() {
+  local turn
+  start_centre
+  simulate "enrol ${tokens[centre]}"
+  [[ $1 == without ]] || fill_logbooks
+  simulate change
+  sleep "$idle"
+  sample "$1-memory" "$(memory_mib)"
+  for ((turn = 1; turn <= 5; turn++)); do
+    simulate change
+    sleep 2 # the pins are evaluated at most once a second
+    recall "$turn"
+    sample "$1-recall" "${answer[0]}"
+  done
+  stop_centre
+}
+
+compare_logbooks() {
+  few=$many
+  select_centre 0
+  measure_for_logbooks without
+  select_centre 1
+  measure_for_logbooks with
+  row "idle memory without logbooks, MiB" "$(mean_of without-memory)"
+  row "idle memory with full logbooks, MiB" "$(mean_of with-memory)" "$(calculate "1.25 * $(mean_of without-memory)")" judge_limit
+  row "a block reaches 99 % without logbooks, mean of 5, s" "$(mean_of without-recall)"
+  row "the same with full logbooks, against the slowest without, s" "$(mean_of with-recall)" "$(max_of without-recall)"
+}
+
+report_verdict() {
+  ((missed == 0)) || die "targets missed: $missed"
+  say "no row has failed"
+}
+
 [[ -n ${FLOTILLA:-} ]] || build_all
 go_build "$root" -o "$work/" ./deploy/test/edgescale
 authority centre
 certificate centre node serverAuth IP:127.0.0.1
 scheme=https asking=(--cacert "$work/centre.crt") every=(--tls-cert "$work/node.crt" --tls-key "$work/node.key")
 export FLOTILLA_CA=$work/centre.crt
-for_all start_centre
 
 say "| sites | measure (CPU and memory of all three nodes) | value | target | |"
 say "| ---: | --- | ---: | --- | --- |"
+if [[ -n ${EDGE_LOGBOOKS:-} ]]; then
+  compare_logbooks
+  report_verdict
+  exit
+fi
+for_all start_centre
 enrol_all
 for_all measure first-change change
 for_reported report_enrolment
@@ -284,5 +341,4 @@ for what in "CPU of the enrolment, s" "CPU of a change and its reports, s" "idle
   (($# == 1)) || row "${what%,*}, as a multiple of that with $few sites" "$(calculate "${cost[$many $what]} / ${cost[$few $what]}")" \
     "$(calculate "1.5 * $many / $few")" judge_limit
 done
-((missed == 0)) || die "targets missed: $missed"
-say "no row has failed"
+report_verdict

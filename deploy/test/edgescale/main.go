@@ -8,7 +8,8 @@
 //	fill          pushes the images of the list; answers with their number
 //	enrol TOKEN   starts all sites; answers with the seconds until all have reported their list
 //	change        moves a tag; answers with the seconds until 99 % and all of the sites have the new list
-//	blocked       waits for a block, and answers like change
+//	blocked N     waits for the Nth block, and answers like change
+//	logbooks FILE sends that logbook for each site; answers with the seconds
 //	crash         reports that the pods of all sites are unready; answers with the seconds
 //	recover       reports that they are ready again, and answers like crash
 //	pull ADDRESS  starts a client that keeps pulling an image there; answers after its first pull
@@ -110,7 +111,14 @@ func (s *simulation) execute(ctx context.Context, command, argument string) (ans
 	case "change":
 		return s.measureChange(ctx)
 	case "blocked":
-		return s.measureSpread(start, func(state siteState) bool { return state.blocks > 0 })
+		blocks, err := strconv.Atoi(argument)
+		if err != nil {
+			return "", err
+		}
+		return s.measureSpread(start, func(state siteState) bool { return state.blocks >= blocks })
+	case "logbooks":
+		err = s.uploadLogbooks(ctx, argument)
+		return secondsSince(start), err
 	case "crash", "recover":
 		var reports errgroup.Group
 		reports.SetLimit(maxConnecting)

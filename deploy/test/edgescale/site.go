@@ -37,6 +37,7 @@ type site struct {
 	state        atomic.Pointer[siteState]
 
 	lastReport atomic.Pointer[sitelist.Report]
+	hasLogbook atomic.Bool
 
 	// Only follow uses these fields.
 	isEnrolled bool
@@ -137,6 +138,9 @@ func (s *site) pollAndReport(ctx context.Context, token string) error {
 	report := sitelist.Report{Instance: s.name, Version: "simulated", Complete: s.list.Hash, Current: s.list.Hash, Disk: sitelist.Disk{Total: 1 << 36, Free: 1 << 35}}
 	report = report.WithDirectives(s.list)
 	report.Running = sitelist.RunningSummary{Images: listedImages, Held: listedImages, Machines: 1, UsingMesh: 1}
+	if s.hasLogbook.Load() {
+		report.Logbook = fmt.Sprint("5eed5eed-", time.Now().Unix())
+	}
 	var runs sitelist.Runs
 	for _, image := range s.list.Images {
 		runs.Ready = append(runs.Ready, sitelist.RunID(image.Digest))
@@ -162,14 +166,19 @@ func (s *site) reportPods(ctx context.Context, isCrashing bool) error {
 	if isCrashing {
 		report = withRuns(report, sitelist.Runs{Unready: report.Runs.Ready})
 	}
-	body, err := json.Marshal(report)
+	return s.put(ctx, sitelist.ReportPath, report)
+}
+
+// put sends content as JSON. Unlike call, it may run beside followCentre.
+func (s *site) put(ctx context.Context, path string, content any) error {
+	body, err := json.Marshal(content)
 	if err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, s.baseURL+sitelist.ReportPath, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, s.baseURL+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
@@ -226,12 +235,18 @@ func (s *site) call(ctx context.Context, method, path string, content any, wait 
 	return readSuccess(resp)
 }
 
+// statusError is a response whose status is not 2xx.
+type statusError struct {
+	error
+	status int
+}
+
 // readSuccess returns the body of a response, or an error unless its status is 2xx.
 func readSuccess(resp *http.Response) ([]byte, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err == nil && resp.StatusCode/100 != 2 {
-		err = fmt.Errorf("%s %s: %s: %s", resp.Request.Method, resp.Request.URL, resp.Status, body)
+		err = statusError{fmt.Errorf("%s %s: %s: %s", resp.Request.Method, resp.Request.URL, resp.Status, body), resp.StatusCode}
 	}
 	return body, err
 }

@@ -3,7 +3,6 @@ package edge
 import (
 	"cmp"
 	"context"
-	"maps"
 	"sync/atomic"
 	"time"
 
@@ -37,6 +36,7 @@ type LogbookCatalog interface {
 type LogbookConfig struct {
 	Catalog     LogbookCatalog
 	TakeTraffic func() mirror.CentreTraffic
+	CountPulled func() int64 // returns mirror.CentreTraffic.Pulls
 }
 
 // logbookState is the part of a Site that keeps its logbook.
@@ -59,8 +59,7 @@ type recording struct {
 	ran         logbook.View
 	ranAt       time.Time
 
-	counted logbook.Traffic  // this node's counters at the last look
-	ofPeers map[string]int64 // the same for the other nodes, by ID
+	counted logbook.Traffic // this node's counters at the last look
 }
 
 // KeepLogbook records the site's logbook until ctx ends, whenever this node is the poller. Without a link, the leader does.
@@ -205,7 +204,7 @@ func (r *recording) takeTraffic() logbook.Traffic {
 
 	added := logbook.Traffic{
 		Pins:  now.Pins - r.counted.Pins,
-		Pulls: now.Pulls - r.counted.Pulls + r.takePeerTraffic(),
+		Pulls: now.Pulls - r.counted.Pulls + r.follower.peerPulls.untaken.Swap(0),
 		Polls: now.Polls - r.counted.Polls,
 		Repos: now.Repos,
 	}
@@ -213,25 +212,36 @@ func (r *recording) takeTraffic() logbook.Traffic {
 	return added
 }
 
-// takePeerTraffic returns the bytes of the other nodes since the last call. Those download only for clients.
-func (r *recording) takePeerTraffic() (bytes int64) {
-	usage := r.follower.usage
-	usage.mu.Lock()
-	counters := maps.Clone(usage.counters)
-	usage.mu.Unlock()
-	delete(counters, r.cfg.NodeID)
-
-	for id, counter := range counters {
-		switch last, isKnown := r.ofPeers[id]; {
-		case !isKnown: // an earlier poller has counted those
-		case counter < last: // the node has restarted
-			bytes += counter
-		default:
-			bytes += counter - last
-		}
+// countPulled returns peerState.Pulled.
+func (s *Site) countPulled() *int64 {
+	if s.cfg.Logbook.CountPulled == nil {
+		return nil
 	}
-	r.ofPeers = counters
-	return bytes
+	return new(s.cfg.Logbook.CountPulled())
+}
+
+// peerPulls adds up what the other nodes download for their clients.
+type peerPulls struct {
+	counters map[string]int64 // the last reading, by node ID; only observe uses it
+	untaken  atomic.Int64
+}
+
+func (p *peerPulls) observe(peers map[string]peerState) {
+	if p.counters == nil {
+		p.counters = map[string]int64{}
+	}
+	for id, state := range peers {
+		counter := *cmp.Or(state.Pulled, &state.Received)
+		switch last, isKnown := p.counters[id]; {
+		case !isKnown: // an earlier poller has counted those
+		case state.Status != nil: // a second poller counts its own
+		case counter < last: // the node has restarted
+			p.untaken.Add(counter)
+		default:
+			p.untaken.Add(counter - last)
+		}
+		p.counters[id] = counter
+	}
 }
 
 // readLogbookMark returns sitelist.Report.Logbook.

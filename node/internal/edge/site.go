@@ -167,7 +167,8 @@ type follower struct {
 	wakeReport chan struct{}
 
 	trafficBefore logbook.Traffic // the mirror's counters at the start
-	logbookWanted chan string     // see requestLogbookUpload
+	peerPulls     peerPulls
+	logbookWanted chan string // see requestLogbookUpload
 
 	mu sync.Mutex // guards the fields below
 	linkState

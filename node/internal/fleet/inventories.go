@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 )
 
 // maxInventoryItems limits the incomplete tags that are stored with an inventory's report.
@@ -44,7 +45,7 @@ func (o observation) precedes(known observation) bool {
 }
 
 // RecordInventory stores an inventory as the last report of a site, which need not have enrolled. It returns
-// ErrDenied if a later report is known.
+// ErrDenied if a later report is known, and then takes only the logbook.
 func (c *Centre) RecordInventory(ctx context.Context, actor, name string, inventory admin.Inventory) (admin.SitesChanged, error) {
 	centre, err := c.centreID()
 	if err = cmp.Or(err, checkInventory(name, inventory)); err != nil {
@@ -54,17 +55,7 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 	if len(found.sites) == 0 {
 		return admin.SitesChanged{}, cmp.Or(err, errNoSuchSite(name))
 	}
-
-	// An inventory that comes late may still fill a gap, such as the last days of a replaced machine.
-	warnings, err := c.storeLogbook(ctx, name, inventory)
-	if err != nil {
-		return admin.SitesChanged{}, err
-	}
-	refusal := "the centre has a later report of %s, from %s UTC"
-	if hasLogbook(inventory) && warnings == nil {
-		refusal += "; only the logbook was taken from this inventory"
-	}
-
+	var lateErr *oci.Error
 	everywhere, err := c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		s := r.sites[name]
 		if s == nil {
@@ -75,15 +66,24 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 		next := observeInventory(inventory, serialPrefix(centre, s), r.sent[name], now)
 		next.Centre = centre
 		if next.precedes(known) {
-			return nil, oci.ErrDenied.Because(refusal, name, known.Reported.Format(time.DateTime))
+			lateErr = oci.ErrDenied.Because("the centre has a later report of %s, from %s UTC", name, known.Reported.Format(time.DateTime))
+			return nil, lateErr
 		}
 		if !next.Reported.After(known.Reported) {
 			next.Reported = known.Reported.Add(time.Millisecond)
 		}
 		return []metadata.SiteChange{newSummaryChange(s, known.merge(next), now)}, nil
 	})
+	if lateErr != nil {
+		return admin.SitesChanged{}, c.storeLateLogbook(ctx, name, inventory, lateErr)
+	}
+
+	var warnings []string
 	if err == nil && inventory.Receipt != nil {
 		err = c.notePulls(map[*site]usedImages{found.sites[0].site: internImages(inventory.Receipt.Report.Use.Images)})
+	}
+	if err == nil {
+		warnings, err = c.storeLogbook(ctx, name, inventory)
 	}
 	return admin.SitesChanged{Sites: 1, Everywhere: everywhere, Warnings: warnings}, err
 }
@@ -99,6 +99,10 @@ func checkInventory(name string, inventory admin.Inventory) error {
 		return oci.ErrDenied.Because("the inventory is from the site %.80q, and not from %s", receipt.Site, name)
 	case receipt.Report.Check() != nil:
 		return oci.ErrUnsupported.Because("%v", receipt.Report.Check())
+	case hasLogbook(inventory):
+		if _, err := logbook.Decode(receipt.Logbook); err != nil {
+			return oci.ErrUnsupported.Because("%v", err)
+		}
 	}
 	return nil
 }

@@ -1,9 +1,12 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 )
 
@@ -19,16 +22,32 @@ func (c *Centre) SelectLogbookSites(selector admin.SiteSelector) (sites []logboo
 	return sites, err
 }
 
-// storeLogbook adds the logbook of an inventory to that of its site, and returns the warnings for the sender.
+// storeLogbook adds the logbook of a recorded inventory to that of its site, and returns the warnings for the sender.
 func (c *Centre) storeLogbook(ctx context.Context, site string, inventory admin.Inventory) (warnings []string, err error) {
 	if !hasLogbook(inventory) {
 		return nil, nil
 	}
+
+	// The audit trail has the inventory already.
+	ctx = metadata.WithAuditor(ctx, func(string, []metadata.Edit) (_ metadata.AuditEntry, onCommit func()) { return })
 	isStored, err := c.cfg.StoreLogbook(ctx, site, inventory.Receipt.Logbook)
 	if err == nil && !isStored {
 		warnings = []string{"the site's logbook was not stored, because not all nodes of the centre are upgraded"}
 	}
 	return warnings, err
+}
+
+// storeLateLogbook is storeLogbook for an inventory whose report is refused, and returns the error for the sender. Such an
+// inventory may still fill a gap, such as the last days of a replaced machine.
+func (c *Centre) storeLateLogbook(ctx context.Context, site string, inventory admin.Inventory, refusal *oci.Error) error {
+	if !hasLogbook(inventory) {
+		return refusal
+	}
+	isStored, err := c.cfg.StoreLogbook(ctx, site, inventory.Receipt.Logbook)
+	if !isStored {
+		return cmp.Or(err, error(refusal))
+	}
+	return oci.ErrDenied.Because("%s; only the logbook was taken from this inventory", refusal.Message)
 }
 
 func hasLogbook(inventory admin.Inventory) bool {

@@ -237,9 +237,6 @@ func (a *Archive) StoreEntries(ctx context.Context, site string, encoded []byte)
 	if !a.isEnabled() {
 		return false, nil
 	}
-
-	// The audit trail has the inventory itself.
-	ctx = metadata.WithAuditor(ctx, func(string, []metadata.Edit) (_ metadata.AuditEntry, onCommit func()) { return })
 	_, err = a.storeBatch(ctx, []upload{{site, encoded}})
 	return err == nil, err
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,7 +14,7 @@ import (
 
 const (
 	hour  = 60 * 60
-	start = 1_800_000_000 / secondsPerDay * secondsPerDay
+	start = 1_600_000_000 / secondsPerDay * secondsPerDay
 )
 
 func nameImage(n int) string { return fmt.Sprintf("%012x", n) }
@@ -158,6 +159,11 @@ func TestFullBookKeeps400DaysAndItsReleases(t *testing.T) {
 	busy := newBusyBook()
 	book := reencode(t, busy)
 	t.Logf("the book has %d of at most %d bytes", len(book.Encode()), MaxSize)
+	if file := os.Getenv("FULL_LOGBOOK"); file != "" { // for edge-scale.sh
+		if err := os.WriteFile(file, book.Encode(), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 
 	dates := groupByDate(book.Days)
 	if len(dates) != KeptDays {

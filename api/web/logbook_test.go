@@ -1,0 +1,42 @@
+package web_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+func TestSitePageDrawsItsDaysAndListsItsReleases(t *testing.T) {
+	now := time.Date(2027, 3, 14, 12, 0, 0, 0, time.UTC)
+	log := admin.SiteLog{LogbookSite: admin.LogbookSite{Site: "ship-1", KnownUntil: now}}
+	log.Days = []admin.UsageDay{
+		{Date: "2027-03-12", Metered: admin.LinkUsage{Bytes: 1000}, Unmetered: admin.LinkUsage{Bytes: 9000}},
+		{Date: "2027-03-14", Metered: admin.LinkUsage{Bytes: 1001}},
+	}
+	log.Entries = []admin.LogbookEntry{
+		{From: now.Add(-time.Hour), Until: now, Subject: admin.LogbookTags, Repository: "nav/chart", Tag: "stable", Image: "0123456789ab"},
+		{From: now.Add(-2 * time.Hour), Until: now.Add(-time.Hour), Subject: admin.LogbookTags, State: admin.LogbookUnknown},
+	}
+
+	pages, err := web.New()
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := httptest.NewRecorder()
+	if err := pages.Write(page, http.StatusOK, web.Site{Logbook: web.NewLogbook(log, 1000, now)}); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		"2027-03-13: unknown", "exceeded on 1 day", "Unmetered traffic from 2027-01-14 to 2027-03-14",
+		"nav/chart:stable", "0123456789ab", `all tags</th><td><span class="soft">unknown`,
+	} {
+		if !strings.Contains(page.Body.String(), want) {
+			t.Errorf("the page lacks %q", want)
+		}
+	}
+}
