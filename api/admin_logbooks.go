@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"net/http"
 	"time"
 
@@ -9,18 +8,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
-
-// Logbooks keeps what the sites of this mesh have served, run and downloaded. Its methods validate their arguments.
-type Logbooks interface {
-	// WantsEntries reports whether a site whose report names the entry last should send those that follow the entry after.
-	WantsEntries(site, last string) (after string, isWanted bool)
-	// QueueEntries takes the entries of an authenticated site, and stores them later.
-	QueueEntries(site string, encoded []byte) error
-
-	SumUsage(ctx context.Context, query admin.UsageQuery) (admin.UsageReport, error)
-	ReadLog(ctx context.Context, site string) (admin.SiteLog, error)
-	LocateImageAt(ctx context.Context, query admin.ImageAtTimeQuery) (admin.ImageAtTime, error)
-}
 
 // putSiteLogbook handles PUT of sitelist.LogbookPath.
 func (s *server) putSiteLogbook(w http.ResponseWriter, r *http.Request, site string) error {

@@ -37,6 +37,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/fitness"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/pulls"
@@ -85,6 +86,7 @@ type Node struct {
 	prefetch *prefetch.Service
 	census   *census.Census
 	fleet    *fleet.Centre
+	logbooks *logbook.Archive
 	catalog  *metadata.Catalog
 	mirror   *mirror.Mirror
 	bucket   *bucket.Service
@@ -328,6 +330,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.prefetch.Connect(n.prefetchConfig())
 	n.census.Connect(n.censusConfig())
+	n.logbooks = n.openLogbooks()
 	n.fleet.Connect(n.fleetConfig())
 	n.archiver = n.openArchiver()
 	n.strays = &stray.Judge{ID: n.id(), Catalog: n.catalog, Gossip: n.members, Client: n.joinClient, Ignored: n.cfg.IgnoreStrays}
@@ -398,6 +401,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.bucket.Run(lifetime) })
 	n.goWhenUpgraded(lifetime, n.site.Run)
+	n.goWhenUpgraded(lifetime, n.site.KeepLogbook)
 	n.running.Go(func() { n.fleet.Run(lifetime) })
 	n.goWhenUpgraded(lifetime, n.webhooks.Run)
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })

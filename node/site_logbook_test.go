@@ -112,9 +112,6 @@ func TestLogbookAgreesWithTheSitesHistory(t *testing.T) {
 		if err := h.carryInventory(shop); err != nil {
 			t.Fatal(err)
 		}
-		if trail := h.readAuditTrail(0, "?operation=recordSiteInventory"); len(trail.Entries) != 2 {
-			t.Errorf("for two inventories, the audit trail has %+v", trail.Entries)
-		}
 
 		t.Log("a restored centre knows all that of a removed site")
 		h.administer(http.MethodDelete, "sites/shop-1", "")

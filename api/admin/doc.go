@@ -45,6 +45,7 @@
 //	releases.go   releases, rollbacks, and the rows of what they change
 //	rollout.go    how far an image has come at the sites
 //	cost.go       what updates take on the links of sites, and why layers cross whole
+//	logbook.go    what sites have served, run and downloaded in the past
 //	forecast.go   what new images will take there
 //	site_versions.go what a site serves, and when it follows a change
 //	site_overview.go the sites of sites, and those that serve a withdrawn image

@@ -33,7 +33,8 @@ func readRoutes(t *testing.T) map[string]route {
 		t.Fatal(err)
 	}
 	constants := map[string]string{"sitelist.ListPath": sitelist.ListPath, "sitelist.ReportPath": sitelist.ReportPath,
-		"sitelist.ManifestsPath": sitelist.ManifestsPath, "sitelist.EnrolPath": sitelist.EnrolPath}
+		"sitelist.ManifestsPath": sitelist.ManifestsPath, "sitelist.EnrolPath": sitelist.EnrolPath,
+		"sitelist.LogbookPath": sitelist.LogbookPath}
 	constants["probePath"] = "/v2/" // part of the registry API
 	evaluate := func(e ast.Expr) string {
 		text := types.ExprString(e)
@@ -152,11 +153,16 @@ func TestSchemaFollowsEncodingJSON(t *testing.T) {
 	}
 }
 
+func TestSchemaDescribesBytesAsBase64(t *testing.T) {
+	if got := newSchemaSet().describeType(reflect.TypeFor[[]byte]()); got["type"] != "string" || got["format"] != "byte" {
+		t.Errorf("bytes are described as %v", got)
+	}
+}
+
 func TestSchemaRefusesWhatItWouldMisstate(t *testing.T) {
 	type ErrorEntry struct{}
 	for what, value := range map[string]any{
 		"a type with its own encoding": json.RawMessage{},
-		"bytes, which become base64":   []byte{},
 		"a field without a tag":        struct{ Name string }{},
 		"a second type of one name":    ErrorEntry{},
 	} {

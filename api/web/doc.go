@@ -5,6 +5,7 @@
 //	web.go         template rendering, response headers and static files
 //	view.go        the data of each page
 //	view_sites.go  the data of the pages about edge sites
+//	view_logbook.go  the chart and the releases of a site's logbook
 //	navigation.go  the sections of the header, and their pages
 //	view_rollout.go  the bars of a rollout
 //	view_preview.go  the data of the page that asks before a change

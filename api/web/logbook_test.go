@@ -33,7 +33,7 @@ func TestSitePageDrawsItsDaysAndListsItsReleases(t *testing.T) {
 	}
 	for _, want := range []string{
 		"2027-03-13: unknown", "exceeded on 1 day", "Unmetered traffic from 2027-01-14 to 2027-03-14",
-		"nav/chart:stable", "0123456789ab", `all tags</th><td><span class="soft">unknown`,
+		"nav/chart:stable", "0123456789ab", `all tags <span class="soft">unknown`,
 	} {
 		if !strings.Contains(page.Body.String(), want) {
 			t.Errorf("the page lacks %q", want)

@@ -72,22 +72,6 @@ func (m *Mirror) CheckFromCentre(repo string) error {
 	return nil
 }
 
-// ReceivedFromCentre returns the bytes of manifests and blobs that this node has downloaded from the
-// centre since it started, for clients too.
-func (m *Mirror) ReceivedFromCentre() (bytes int64) {
-	u := m.upstreams.Current().ByFolder(upstreams.Wildcard)
-	if u == nil || !u.IsCentre() {
-		return 0
-	}
-	stats := m.statsFor(u.Host)
-	stats.mu.Lock()
-	defer stats.mu.Unlock()
-	for _, n := range stats.count.Received {
-		bytes += n
-	}
-	return bytes
-}
-
 // HasCentre reports whether the wildcard upstream is a centre, and whether an operator has taken it offline.
 func (m *Mirror) HasCentre() (has, isOffline bool) {
 	u := m.upstreams.Current().ByFolder(upstreams.Wildcard)

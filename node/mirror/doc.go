@@ -46,6 +46,7 @@
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped
 //	copier_list_slots.go  their turns in the upstream's queue
 //	centre.go             how the upstream that is a site's centre differs from others
+//	centre_traffic.go     counts the bytes on the connections to that centre
 //	attachments.go        how syncs and pins search an upstream for signatures
 //	copier_session.go     limits, retries and the pull budget of background copies
 //	placements.go         how many blobs of pins and take-overs go to their owners at once

@@ -535,7 +535,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	adjustDeltaResponse(header, deltaHeader, offer)
 	stats.countReceived(cause, 0, off == 0)
 
-	download := queue.Download{Body: &countingBody{body, stats, cause}, Remaining: size - off, LimitBuffer: window.Limit}
+	download := queue.Download{Body: &countingBody{o.countPinnedBody(j, body), stats, cause}, Remaining: size - off, LimitBuffer: window.Limit}
 	return o.limitBody(ctx, j, download, j.interest.IsAwaited), size, header, nil
 }
 

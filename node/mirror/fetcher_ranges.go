@@ -47,7 +47,7 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 		stats.countReceived(cause, 0, r.Start == 0 && (j.Partial || isAwaited))
 	}
 
-	download := queue.Download{Body: &countingBody{body, stats, cause}, Remaining: r.End - r.Start, LimitBuffer: window.Limit}
+	download := queue.Download{Body: &countingBody{o.countPinnedBody(j, body), stats, cause}, Remaining: r.End - r.Start, LimitBuffer: window.Limit}
 	return o.limitBody(ctx, j, download, func() bool { return isAwaited }), nil
 }
 

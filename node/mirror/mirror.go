@@ -197,6 +197,7 @@ type Mirror struct {
 	placements        placements
 	backgroundLimiter *rate.Limiter                // limits background downloads; nil for no limit
 	centreLimiter     atomic.Pointer[rate.Limiter] // see limiterForCentre
+	centre            centreMeters
 
 	tagCache       work.Cache[reference, cachedTag] // the coordinator's last result for each tag
 	blobSizes      work.Cache[reference, int64]     // sizes that the upstream reported for blobs that no stored manifest names

@@ -47,6 +47,7 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClien
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, Network: m.Network}
 	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, u.IsCentre()
 	cfg.Queue = &o.limits.queue
+	cfg.Meter = m.centre.choose(u, list)
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

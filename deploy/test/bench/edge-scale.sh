@@ -282,7 +282,7 @@ measure_for_logbooks() {
   for ((turn = 1; turn <= 5; turn++)); do
     simulate change
     sleep 2 # the pins are evaluated at most once a second
-    recall "$turn"
+    recall "$turn" 2>"$work/recall.log" # each rollback warns of the earlier ones
     sample "$1-recall" "${answer[0]}"
   done
   stop_centre

@@ -197,6 +197,9 @@ var actions = map[string]action{
 	"meter":      {run: (*world).meterShop},
 	"took-delta": {run: (*world).checkDeltaCrossed},
 
+	"logbook":       {run: (*world).awaitLogbook},
+	"check-logbook": {run: (*world).checkLogbook},
+
 	"fill-caches":           {run: (*world).fillCaches},
 	"release-to-full-sites": {run: (*world).releaseToFullSites},
 

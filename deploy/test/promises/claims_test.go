@@ -60,6 +60,7 @@ const (
 	claimNoFinding    claim = "no finding"
 	claimCost         claim = "cost of an update"
 	claimForecast     claim = "forecast"
+	claimLogbook      claim = "logbook"
 
 	claimRunning       claim = "where --running"
 	claimNoBlockedRuns claim = "no blocked image runs"
@@ -73,7 +74,7 @@ const (
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
-	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
+	claimLogbook, claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
 	claimRunning, claimNoBlockedRuns, claimRange, claimFailover, claimReturned,
 })
 

@@ -157,6 +157,7 @@
 //	steps_limits_test.go      a paused shop without budget
 //	steps_full_caches_test.go caches at their limits, with which every fourth seed begins
 //	steps_cost_test.go        the forecast and the reported cost of a release
+//	steps_logbook_test.go     the shop's logbook, against its history and its link
 //	steps_blocks_test.go      blocks, and promise 5
 //	steps_leftovers_test.go   what is left beside a blocked image or a blocked name
 //	steps_names_test.go       blocked names, and promise 5

@@ -52,6 +52,8 @@
 //	runs.go                which of the images that it serves are ready in pods
 //	report_runs.go         when a change of that is worth a report
 //	report_cost.go         records what each update takes on the link, for the reports
+//	logbook.go             which node keeps the logbook, its bytes and times, and its way to the centre
+//	logbook_views.go       the tags and pods that the logbook records
 //	status.go              flotilla edge status, and warnings
 //	status_pulls.go        what clients cannot pull, and whether the centre would serve it
 //	status_bundles.go      the same for a mesh without a link, and the report in its inventory

@@ -39,6 +39,7 @@ type peerState struct {
 	Status   *admin.EdgeStatus `json:"status,omitempty"`   // only from the poller
 
 	Access *admin.CentreAccess `json:"access,omitempty"` // only from the poller, for accessParameter
+	Pulled *int64              `json:"pulled,omitempty"` // the part of Received for clients; nil from version 0.10.0
 }
 
 // ServePeer handles PeerPath.
@@ -49,6 +50,7 @@ func (s *Site) ServePeer(w http.ResponseWriter, r *http.Request) {
 	s.mu.Unlock()
 	state.IsCutOff = f != nil && f.isCutOff()
 	state.Received = s.cfg.Mirror.ReceivedFromCentre()
+	state.Pulled = s.countPulled()
 	if status, isPoller := s.LocalStatus(); isPoller {
 		state.Status = &status
 	}
@@ -116,6 +118,7 @@ func (s *Site) Run(ctx context.Context) {
 			stop = func() {}
 		}
 		if f != nil {
+			f.peerPulls.observe(peers)
 			for id, state := range peers {
 				f.usage.observe(id, state.Received)
 			}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 )
 
@@ -27,9 +26,6 @@ func (c *Centre) storeLogbook(ctx context.Context, site string, inventory admin.
 	if !hasLogbook(inventory) {
 		return nil, nil
 	}
-
-	// The audit trail has the inventory already.
-	ctx = metadata.WithAuditor(ctx, func(string, []metadata.Edit) (_ metadata.AuditEntry, onCommit func()) { return })
 	isStored, err := c.cfg.StoreLogbook(ctx, site, inventory.Receipt.Logbook)
 	if err == nil && !isStored {
 		warnings = []string{"the site's logbook was not stored, because not all nodes of the centre are upgraded"}

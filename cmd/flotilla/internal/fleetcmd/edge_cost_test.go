@@ -50,7 +50,14 @@ func TestEdgeListPrintsTheCostOnRequest(t *testing.T) {
 	var list admin.SiteList
 	list.Counts = map[string]int{"complete": 3}
 	list.LastUpdates = admin.LinkCost{Sites: 2, Unreported: 1, Size: 8 << 20, Bytes: 2 << 20, Whole: []admin.WholeLayer{layer}}
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(list) }))
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/site-usage") {
+			site := admin.SiteUsage{Metered: &admin.LinkUsage{Bytes: 45 << 20}, Unmetered: &admin.LinkUsage{}}
+			_ = json.NewEncoder(w).Encode(admin.UsageReport{Month: "2027-03", Sites: []admin.SiteUsage{site}})
+			return
+		}
+		_ = json.NewEncoder(w).Encode(list)
+	}))
 	defer srv.Close()
 	run := func(flags ...string) string {
 		var out strings.Builder
@@ -69,6 +76,7 @@ func TestEdgeListPrintsTheCostOnRequest(t *testing.T) {
 	want := plain + `last updates: 2 sites downloaded 2.0 MiB instead of 8.0 MiB (75.0 % saved); not reported by 1 site
   downloaded in full by 2 sites: 2.0 MiB of pos/till:v2, layer sha256:0123456789ab: it is zstd:chunked at a level that the site cannot reproduce
     remedy: push it with --compression-level 3
+traffic in 2027-03: 45 MiB metered, 0 B unmetered
 `
 	if got := run("--cost"); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)

@@ -76,6 +76,7 @@ DETAILS begins with the image version that the site serves, and the desired one 
 			if showsCost && !asJSON {
 				fmt.Fprintln(c.OutOrStdout(), "last updates:", all.LastUpdates.SummarizeSites())
 				printWholeLayers(c.OutOrStdout(), "downloaded in full by", all.LastUpdates.Whole)
+				err = cmp.Or(err, printTrafficOfMonth(c, r.Client(), query.SiteSelector))
 			}
 			return err
 		},
@@ -84,7 +85,7 @@ DETAILS begins with the image version that the site serves, and the desired one 
 	cli.AddJSONFlag(c, &asJSON)
 	addLabelSelectorFlag(c, &query.Labels)
 	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
-	c.Flags().BoolVar(&showsCost, "cost", false, "also print how much the sites downloaded for their last updates")
+	c.Flags().BoolVar(&showsCost, "cost", false, "also print how much the sites downloaded for their last updates, and in this month")
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
 	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
 	return c

@@ -71,6 +71,9 @@ that changes only configuration keeps its image, so the command cannot wait for 
 			if err := atSites.validate(c, until); err != nil {
 				return err
 			}
+			if c.Flags().Changed(atFlag) {
+				return atSites.runAt(c, &r, image, asJSON)
+			}
 			began := time.Now()
 			if image, err = resolveAwaitedImage(c.Context(), &r, image, until, atSites); err != nil {
 				return err
@@ -93,6 +96,7 @@ that changes only configuration keeps its image, so the command cannot wait for 
 	cli.AddJSONFlag(c, &asJSON)
 	until.addFlags(c)
 	atSites.addFlags(c)
+	addAtFlag(c)
 	return c
 }
 

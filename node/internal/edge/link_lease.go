@@ -1,0 +1,3 @@
+package edge
+
+func (s *Site) isUnmetered() bool { return false }
