@@ -29,8 +29,8 @@ const (
 	defaultInterval = 23 * time.Hour
 	// maxQueuedBytes limits the entries that wait for a write. A site whose entries are refused or lost is asked again.
 	maxQueuedBytes = 4 << 20
-	// maxBatchBytes keeps a log entry small, because a recall may be the next.
-	maxBatchBytes = 128 << 10
+	// maxBatchBytes keeps a log entry small, because a recall may be the next, and each node caches the last entries.
+	maxBatchBytes = 64 << 10
 	maxBatchSites = 256
 	maxAttempts   = 3
 )

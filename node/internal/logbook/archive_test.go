@@ -85,7 +85,7 @@ func TestArchiveTakesEntriesOnceADayAndInBatches(t *testing.T) {
 			t.Errorf("entries that are cut off get %v", err)
 		}
 		c.archive.Flush(t.Context())
-		if c.writes > 6 || c.largestWrite > maxBatchBytes+MaxSize+maxRecentSize {
+		if c.writes > 8 || c.largestWrite > maxBatchBytes+MaxSize+maxRecentSize {
 			t.Errorf("30 books took %d log entries of up to %d bytes", c.writes, c.largestWrite)
 		}
 		if listed, err := c.SiteRecords(nil); len(listed) > 0 || err != nil {
