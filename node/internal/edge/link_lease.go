@@ -1,3 +1,0 @@
-package edge
-
-func (s *Site) isUnmetered() bool { return false }
