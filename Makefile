@@ -319,7 +319,7 @@ scale-reads: ## measure tags --limit, images NAME, rm and the first push with a 
 retention-scale: ## check the CPU of a retention pass over 100,000 tags and that pushes go on, and run the model test with 20 seeds
 	@FLOTILLA_RETENTION_TAGS=100000 FLOTILLA_RETENTION_SEEDS=20 go test -count=1 -timeout 1h -v -run 'TestScale|TestModel' ./node/internal/retention
 
-edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
+edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets; EDGE_LOGBOOKS=1: with and without full logbooks (EDGE_SITES)
 	@deploy/test/bench/edge-scale.sh $(EDGE_SITES)
 
 ##@ Releases

@@ -47,6 +47,7 @@ type Admin struct {
 	Releases  Releases
 	Bucket    Bucket
 	Failover  Failover
+	Logbooks  Logbooks
 
 	MirrorEditor  MirrorEditor
 	WebhookEditor WebhookEditor

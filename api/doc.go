@@ -13,6 +13,7 @@
 //	api.go                 the server and its configuration
 //	dependencies.go        the interfaces of blobs, uploads, the mirror and the sites
 //	dependencies_admin.go  the interfaces of the features, and of the admin API's operations
+//	dependencies_logbooks.go  the interface of the logbooks of sites
 //	document.go            the entrance to internal/document, for other packages
 //
 // Every request passes through these files, in this order:
@@ -100,6 +101,7 @@
 //	admin_site_losses.go  which sites lose which tags by a change
 //	admin_site_forecast.go  what images will take on the links of sites
 //	admin_sites.go      sites, their tokens and their pins
+//	admin_logbooks.go   the logbooks of sites
 //	admin_site_trust.go the centre's names, URL and authorities for its sites
 //	admin_syncs.go      syncs
 //	admin_webhooks.go   webhooks
@@ -130,6 +132,7 @@
 //	page_mesh.go        the access and upstreams pages
 //	page_fleet.go       the rollouts and sites on the home page
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image
+//	page_site_logbook.go  the logbook on a site's page
 //	page_vulnerabilities.go  the search for a vulnerability or a package
 //	page_space.go       space, quotas and untagged images
 //	page_retention.go   the retention rules, and the tags that they remove

@@ -53,6 +53,7 @@ func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Site{Frame: s.newPageFrame(r, details.Name), SiteDetails: details}
 	view.Here = "/sites"
 	view.Every = siteRefreshSeconds
+	view.Logbook = layOutLogbook(r.Context(), s.Admin.Logbooks, details)
 	return s.pages.Write(w, http.StatusOK, view)
 }
 

@@ -169,7 +169,7 @@ func listSiteAccess() []accessRows {
 	return []accessRows{
 		// The token is in the body, which this request lacks.
 		{needs: anyOf{0}, requests: inAdminAPI("POST /edge/enrol"), needsFakes: true},
-		{needs: anyOf{isSite}, requests: inAdminAPI("GET /edge/list?wait=invalid", "PUT /edge/report", "POST /edge/manifests"), needsFakes: true, statusInOpenMesh: 503},
+		{needs: anyOf{isSite}, requests: inAdminAPI("GET /edge/list?wait=invalid", "PUT /edge/report", "PUT /edge/logbook", "POST /edge/manifests"), needsFakes: true, statusInOpenMesh: 503},
 		{needs: anyOf{mayAudit, mayPush | isAccount}, requests: inAdminAPI(where, forecast, "GET /site-forecast?image=app", "GET /site-forecast?image=app@"+anyDigest, largestForecast)},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(forecast+"&image=public:v1", largestForecast+"&image=app:v1", "GET /site-forecast?site=*")},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(where), shows: siteNames, needsFakes: true},
@@ -197,6 +197,7 @@ func listManagementAccess() []accessRows {
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(
 			"GET /secrets", "GET /broken", "GET /gc", "GET /statehash", "GET /bucket", "GET /bucket/blobs", "GET /bundles/inventory", "GET /bundles/trust",
 			"GET /audit", "GET /policy", "GET /sites", "GET /sites/{site}", "GET /site-resume", "GET /site-trust", "GET /site-tokens", "GET /site-pins",
+			"GET /site-usage", "GET /site-log", "GET /site-history",
 		)},
 		{needs: anyOf{mayAdminister}, requests: inAdminAPI(
 			"PUT /quotas", "DELETE /quotas", "GET /verify", "POST /retention/confirm", "POST /gc", "PUT /gc/untagged", "POST /scrub", "POST /diagnostics",

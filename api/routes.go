@@ -96,6 +96,7 @@ func (s *server) listAdminRoutes() []routeRow {
 		{SiteListRoute, sitelist.ListPath, methodHandlers{"GET": s.requireSite(s.pollSiteList)}},
 		{siteReportRoute, sitelist.ReportPath, methodHandlers{"PUT": s.requireSite(s.putSiteReport)}},
 		{siteManifestsRoute, sitelist.ManifestsPath, methodHandlers{"POST": s.requireSite(s.sendSiteManifests)}},
+		{siteLogbookRoute, sitelist.LogbookPath, methodHandlers{"PUT": s.requireSite(s.putSiteLogbook)}},
 		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.enrolSite}},
 
 		{"health", "/healthz", methodHandlers{"GET": s.getLiveness}},
@@ -207,6 +208,9 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/site-losses", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.previewSiteLosses)}},
 		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireOperatorOr(s.allowForecast, s.forecastCost)}},
 		{"admin", "/flotilla/v1/site-inventory", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.recordSiteInventory)}},
+		{"admin", "/flotilla/v1/site-usage", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.sumSiteUsage)}},
+		{"admin", "/flotilla/v1/site-log", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.getSiteLog)}},
+		{"admin", "/flotilla/v1/site-history", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.locateImageAtTime)}},
 		{"admin", "/flotilla/v1/site-pause", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.pauseSites)}},
 		{"admin", "/flotilla/v1/site-resume", methodHandlers{
 			"GET": s.requireFleetAdmin(http.StatusOK, s.previewResume), "POST": s.requireFleetAdmin(http.StatusOK, s.resumeSites),

@@ -70,6 +70,7 @@ func (s Sites) States() []string {
 type Site struct {
 	Frame
 	admin.SiteDetails
+	Logbook Logbook
 }
 
 // ShownTags returns how many of the listed tags the page shows.
