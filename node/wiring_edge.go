@@ -122,6 +122,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		ListMachineImages: n.machines.ListImages,
 		Day:               n.catalog.LinkAge(),
 	}
+	cfg.Logbook = edge.LogbookConfig{Catalog: n.catalog, TakeTraffic: n.mirror.TakeCentreTraffic, CountPulled: n.mirror.PulledFromCentre}
 	if n.cfg.Deltas != "never" {
 		cfg.DeltaFormats = mesh.ListDeltaFormats()
 		cfg.FindMinWholeSize = func() (int64, bool) { return n.blobs.FindMinWholeSize() }

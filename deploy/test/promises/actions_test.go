@@ -214,6 +214,9 @@ var actions = map[string]action{
 	"spend-month": {run: (*world).spendMonthlyBudget},
 	"shop-waits":  {run: (*world).awaitShopWaiting},
 
+	"logbook":       {run: (*world).awaitLogbook},
+	"check-logbook": {run: (*world).checkLogbook},
+
 	"fill-caches":           {run: (*world).fillCaches},
 	"release-to-full-sites": {run: (*world).releaseToFullSites},
 

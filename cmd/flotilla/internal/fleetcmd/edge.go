@@ -31,8 +31,11 @@ desired tags. For trusted datacenters, use zones instead.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeForecastCommand(), edgeRemoveCommand(), edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand())
-	c.AddCommand(edgeLinkCommand())
+	c.AddCommand(
+		edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeRemoveCommand(),
+		edgeListCommand(), edgeShowCommand(), edgeForecastCommand(), edgeUsageCommand(), edgeLogCommand(),
+		edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand(), edgeLinkCommand(),
+	)
 	return c
 }
 
