@@ -29,6 +29,8 @@ func (n *Node) openBundles() *bundle.Service {
 		Lists:        n.fleet,
 		Applier:      n.siteLists,
 		Sealer:       n.sealer,
+		Prefetcher:   n.prefetch,
+		IsFromList:   n.siteLedger.IsCurrentImage,
 		ReadManifest: n.readManifestBlob,
 		IsImmutable:  func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
 		Storage: func() (share float64, hasCache bool) {

@@ -13,6 +13,7 @@
 //	keys_centre.go    the keys that a site has from its centre
 //	export.go         writing a bundle
 //	export_selection.go  the patterns and named images of an export
+//	export_attachments.go  the attachments of its mirrored images
 //	export_manifests.go  the stored manifests, which forecasts read too
 //	deltas.go         encoding deltas for an export, and rebuilding their blobs in an import
 //	inventory.go      the blobs that an export may omit

@@ -40,11 +40,11 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		return err
 	}
 	progress.BeginWait(ctx, "collecting the manifests", progress.MaxWait)
-	names, err := s.fetchNamedImages(ctx, req.Names)
+	names, err := s.fetchNamedImages(ctx, req)
 	if err != nil {
 		return err
 	}
-	list, err := s.listImagesInScope(ctx, req)
+	list, unsearched, err := s.listWithAttachments(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	if draft.Omissions, err = s.describeUnmatched(ctx, req, list); err != nil {
 		return err
 	}
-	draft.Omissions = append(draft.Omissions, describeAbsentImages(names, list)...)
+	draft.Omissions = slices.Concat(draft.Omissions, describeAbsentImages(names, list), unsearched)
 	if err := checkComplete(req, draft.Omissions); err != nil { // before the deltas, which may take minutes
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -56,14 +57,16 @@ func convertToPins(req admin.BundleRequest) (pins []admin.SitePin) {
 type namedImage struct {
 	admin.ImageName
 	upstreamErr error
+	moveErr     error // why the tag still names an image that its upstream has replaced
 }
 
 // fetchNamedImages looks up the mirrored images of a list as a pull would, so that the mesh has their manifests.
-func (s *Service) fetchNamedImages(ctx context.Context, list admin.NameList) ([]namedImage, error) {
-	if list == "" {
+func (s *Service) fetchNamedImages(ctx context.Context, req admin.BundleRequest) ([]namedImage, error) {
+	if req.Names == "" {
 		return nil, nil
 	}
-	names, err := list.Parse()
+	names, err := req.Names.Parse()
+	platforms := sitelist.Image{Platforms: req.Platforms}.ParsePlatforms()
 	images := make([]namedImage, len(names))
 	var lookups errgroup.Group
 	lookups.SetLimit(parallelLookups)
@@ -72,17 +75,30 @@ func (s *Service) fetchNamedImages(ctx context.Context, list admin.NameList) ([]
 		if repo, isMirrored := s.cfg.Mirror.Resolve("", name.Repo); isMirrored {
 			images[i].Repo = repo
 			lookups.Go(func() error {
-				if name.Tag != "" {
-					_, _, images[i].upstreamErr = s.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Tag: name.Tag})
-				}
-				if name.Digest != "" {
-					_, _, images[i].upstreamErr = s.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Digest: name.Digest})
-				}
+				s.fetchNamedImage(ctx, &images[i], platforms)
 				return ctx.Err()
 			})
 		}
 	}
 	return images, cmp.Or(lookups.Wait(), err)
+}
+
+// fetchNamedImage looks up one mirrored image, and notes the failures in it.
+func (s *Service) fetchNamedImage(ctx context.Context, image *namedImage, platforms []v1.Platform) {
+	var current digest.Digest
+	if image.Tag != "" {
+		current, _, image.upstreamErr = s.cfg.Mirror.Manifest(ctx, image.Repo, oci.Reference{Tag: image.Tag})
+	}
+	if image.Digest != "" {
+		_, _, image.upstreamErr = s.cfg.Mirror.Manifest(ctx, image.Repo, oci.Reference{Digest: image.Digest})
+		return
+	}
+
+	// A cached tag keeps its old image until the new one is pulled, and a list has the mesh's tags.
+	stored, err := s.cfg.Catalog.TagHere(image.Repo, image.Tag)
+	if err == nil && image.upstreamErr == nil && stored.Digest != current {
+		image.moveErr = s.cfg.Prefetcher.MoveTag(ctx, image.Repo, image.Tag, platforms)
+	}
 }
 
 // describeAbsentImages returns a line for each of the images that list lacks, and does not block.
@@ -93,6 +109,8 @@ func describeAbsentImages(images []namedImage, list sitelist.List) (lines []stri
 			name.Tag = sitelist.DigestTag(image.Digest)
 		}
 		switch _, isListed := list.Find(name); {
+		case image.moveErr != nil:
+			lines = append(lines, fmt.Sprintf("%s has a newer image at its upstream: %.200v", image.ImageName, image.moveErr))
 		case isListed, list.Directed().BlocksImage(image.Digest):
 		case image.upstreamErr != nil:
 			lines = append(lines, fmt.Sprintf("%s did not come from its upstream: %.200v", image.ImageName, image.upstreamErr))

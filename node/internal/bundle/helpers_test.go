@@ -71,6 +71,8 @@ func (cachingMirror) Resolve(_, name string) (string, bool) {
 	return name, strings.HasPrefix(name, "docker.io/")
 }
 
+func (cachingMirror) Wants(string) bool { return false }
+
 func (c cachingMirror) Blob(_ context.Context, _ string, d digest.Digest) (int64, error) {
 	size, _ := c.store.Touch(d)
 	return size, nil

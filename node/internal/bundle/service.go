@@ -66,9 +66,16 @@ type Disk interface {
 // Mirror supplies what a mirrored repository has not stored; mirror.Mirror implements it.
 type Mirror interface {
 	Resolve(host, name string) (repo string, ok bool)
+	Wants(repo string) bool
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (d digest.Digest, warning string, err error)
 	Blob(ctx context.Context, repo string, d digest.Digest) (size int64, err error)
 	Open(ctx context.Context, repo string, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error)
+}
+
+// Prefetcher fetches from an upstream by the rules for pins; prefetch.Service implements it.
+type Prefetcher interface {
+	FetchAttachments(ctx context.Context, image sitelist.Image) error
+	MoveTag(ctx context.Context, repo, tag string, platforms []v1.Platform) error
 }
 
 // Lists computes site lists; fleet.Centre implements it.
@@ -103,6 +110,10 @@ type Config struct {
 	Lists    Lists
 	Applier  Applier
 	Sealer   Sealer
+
+	Prefetcher Prefetcher
+	// IsFromList reports whether a site list has brought an image to this mesh.
+	IsFromList func(repo string, d digest.Digest) bool
 	// ReadManifest reads a manifest that is stored as a blob.
 	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
 	// BuildReceipt returns the report for an inventory, without Site and Applied.

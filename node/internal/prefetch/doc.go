@@ -23,6 +23,7 @@
 //	worker.go              fetches pinned images, and releases unpinned ones
 //	costly.go              the tasks that run one at a time, because they need much memory
 //	fetch_zone.go          one-time requests to fetch an image into a zone
+//	fetch_export.go        what the export of a bundle needs from an upstream
 //	locate.go              which members hold the parts of an image
 //	locate_upstream.go     whether the upstream has further parts
 //	locate_progress.go     how much of the missing parts has arrived
