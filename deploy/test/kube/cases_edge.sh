@@ -7,12 +7,17 @@ centre_address=$upstream_ip:7443
 
 at_centre() { in_network "$flotilla" "$@" --server "https://$centre_address" --secret-file "$work/centre/mesh.secret"; }
 
-# start_centre starts a centre that pins two images of flotilla for the site: "old" is the last release's, and "new" this build's.
-start_centre() {
+# spawn_centre starts an empty centre.
+spawn_centre() {
   rm -rf "$work/centre"
   spawn centre nsenter "--net=/run/netns/$cluster-upstream" "$flotilla" serve --data "$work/centre" --listen "$centre_address" \
     --advertise "$upstream_ip" --tls-cert "$state/upstream.crt" --tls-key "$state/upstream.key"
   eventually "$timeout" answers 200 "https://$centre_address/readyz?write"
+}
+
+# start_centre starts a centre that pins two images of flotilla for the site: "old" is the last release's, and "new" this build's.
+start_centre() {
+  spawn_centre
   write_app till
   crane push "$kube_dir/${releases[-1]}/image" "$centre_address/shop/flotilla:old"
   crane push "$image" "$centre_address/shop/flotilla:new"

@@ -31,6 +31,8 @@ source "$root/deploy/test/kube/cases_identity.sh"
 source "$root/deploy/test/kube/cases_outages.sh"
 # shellcheck source=deploy/test/kube/cases_edge.sh
 source "$root/deploy/test/kube/cases_edge.sh"
+# shellcheck source=deploy/test/kube/cases_pods.sh
+source "$root/deploy/test/kube/cases_pods.sh"
 # shellcheck source=deploy/test/kube/cases_guide.sh
 source "$root/deploy/test/kube/cases_guide.sh"
 # shellcheck source=deploy/test/kube/cases_shops.sh
@@ -43,7 +45,7 @@ source "$root/deploy/test/kube/cases_bucket.sh"
 source "$root/deploy/test/clients/scan-databases.sh"
 
 # Each case can run alone. In this order, most find the release that they need already installed.
-cases=(running_images edge_online edge_offline new_machine pod_network pod_security silent_upstream agent_verdicts
+cases=(running_images edge_online edge_offline pods new_machine pod_network pod_security silent_upstream agent_verdicts
   install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan bucket
   unsafe_upgrade rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
   rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide shops)

@@ -41,11 +41,12 @@ func (c *releaseCentre) wantOnPage(path string, patterns ...string) {
 }
 
 // startSite enrols a site, and returns it as a centre that has no accounts yet.
-func (c *releaseCentre) startSite(name, allow string) *releaseCentre {
+func (c *releaseCentre) startSite(name, allow string, flags ...string) *releaseCentre {
 	token := filepath.Join(c.TempDir(), "token")
 	c.must(os.WriteFile(token, []byte(c.run("edge add "+name+" --allow "+allow, nil).stdout), 0o600))
 	data := c.TempDir()
-	site := serve(c.T, c.bin, "--data", data, "--edge-of", "http://"+c.addr, "--edge-token-file", token)
+	flags = append(flags, "--data", data, "--edge-of", "http://"+c.addr, "--edge-token-file", token)
+	site := serve(c.T, c.bin, flags...)
 	return &releaseCentre{T: c.T, bin: c.bin, addr: site.addr, secretFile: filepath.Join(data, "mesh.secret"), centre: site}
 }
 
