@@ -206,7 +206,6 @@ check_first_release_verdicts() {
   for name in worker till pay; do expect_gate "app/$name:1" 0 'running at 1 site'; done
   expect_gate app/kiosk:1 1 'unknown; the image was imported'
   expect_at site 0 '!NOT STORED' machines
-  expect_at centre 0 '!site-running-images' status --fail-on warning
 }
 
 # start_second_release has an unchanged rebuild of till, a pay of which one pod fits no machine, and a report that fails.
@@ -247,7 +246,9 @@ check_recall_of_cronjob() {
   record_pods
   expect_gate app/pay:2 0 'running at 1 site'
   expect_at centre 0 '!STILL RUNNING AT|unknown' block list
-  expect_at centre 0 '!blocked-running' status --fail-on warning
+
+  # By now the centre also has the site's verdict on the imported images.
+  expect_at centre 0 '!blocked-running|site-running-images' status --fail-on warning --json
 }
 
 # check_blocks_of_renamed_images: the runtime reports neither image under the digest that is blocked.
