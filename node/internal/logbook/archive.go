@@ -252,7 +252,7 @@ func (a *Archive) storeBatch(ctx context.Context, uploads []upload) (count int, 
 		if changes, count, err = a.planBatch(uploads); err != nil {
 			return 0, err
 		}
-		if _, err = a.cfg.Catalog.ChangeSites(ctx, "", changes...); !errors.Is(err, oci.ErrConflict) {
+		if _, err = a.cfg.Catalog.ChangeSites(metadata.WithAutomatic(ctx), "", changes...); !errors.Is(err, oci.ErrConflict) {
 			break
 		}
 	}
@@ -333,7 +333,7 @@ func (a *Archive) deleteExpired(ctx context.Context) error {
 		}
 
 		older := metadata.SiteChange{Change: metadata.Change{Key: olderPrefix + site.Name}}
-		if _, err := a.cfg.Catalog.ChangeSites(ctx, "", replaceRecord(recent.stored, nil), older); err != nil {
+		if _, err := a.cfg.Catalog.ChangeSites(metadata.WithAutomatic(ctx), "", replaceRecord(recent.stored, nil), older); err != nil {
 			return err
 		}
 	}

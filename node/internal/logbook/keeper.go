@@ -128,6 +128,7 @@ func (k *Keeper) Save(ctx context.Context) error {
 		undated = w.earlierUndated.Merge(w.undated).Fold().Encode()
 	}
 	book = book.Merge(w.dated).Fold()
+	ctx = metadata.WithAutomatic(ctx)
 	_, err = k.store.ChangeSites(ctx, "", replaceRecord(bookRecord, book.Encode()), replaceRecord(undatedRecord, undated))
 	if err != nil {
 		return err
