@@ -305,6 +305,63 @@ func TestFirstPullIsServedButGoesNoFurther(t *testing.T) {
 	})
 }
 
+func TestWithdrawnFirstPullIsNeitherServedNorPromoted(t *testing.T) {
+	runAgeLab(t, 1, func(l *ageLab) {
+		l.expectServed("new", l.publish("new"))
+		l.upstream.Tag("app", "new", "")
+		time.Sleep(2 * testCheckAfter)
+
+		pull, err := l.try(0, http.MethodGet, "/v2/"+l.repo+"/manifests/new", nil)
+		if err != nil || pull.status != http.StatusNotFound {
+			l.t.Errorf("a pull of the withdrawn tag gives %d, %v, want 404", pull.status, err)
+		}
+		request := fmt.Appendf(nil, `{"from":%q,"image":"new","repository":"own/app","tag":"new"}`, l.repo)
+		a, err := l.try(0, http.MethodPost, "/flotilla/v1/tags/promote", request, "Authorization", "Bearer "+l.token(time.Now()))
+		if err != nil || a.status != http.StatusNotFound {
+			l.t.Errorf("a promotion of the withdrawn tag gives %d, %.300q, %v, want 404", a.status, a.body, err)
+		}
+
+		// A tag that the mesh has set is still served.
+		l.upstream.Tag("app", "v", "")
+		l.expectServed("v", l.old)
+	})
+}
+
+func TestOverwrittenTagDoesNotBecomeASignature(t *testing.T) {
+	runAgeLab(t, 1, func(l *ageLab) {
+		first := l.publish()
+		tag := oci.ReferrersTag(first.Digest)
+		l.upstream.Tag("app", tag, first.Digest)
+		l.expectServed(tag, first)
+
+		l.publish(tag)
+		l.expectServed(tag, first)
+	})
+}
+
+func TestFirstPullIsRepairedByBlockAndAdmission(t *testing.T) {
+	runAgeLab(t, 1, func(l *ageLab) {
+		poisoned := l.publish("new")
+		l.expectServed("new", poisoned)
+		repaired := l.publish("new")
+		l.expectServed("new", poisoned)
+
+		block := admin.NewBlock{Repository: l.repo, Digest: poisoned.Digest, Reason: blockReason}
+		l.expectNoError(l.webhookClient(0).AddBlock(l.t.Context(), block))
+		checkErrorText(l.t, "a pull after the block", l.pullAt(0, "new", poisoned), "is blocked")
+		l.expectNoError(l.admit(repaired.Digest))
+		l.expectServed("new", repaired)
+	})
+}
+
+func TestRunningImageThatWaitsIsNotCalledAbsent(t *testing.T) {
+	runAgeLab(t, 1, func(l *ageLab) {
+		l.publish("new")
+		l.reportRunning(0, "m1", admin.RunningImage{Name: l.repo + ":new"})
+		l.awaitMachines(0, "waits for the minimum age")
+	})
+}
+
 func TestCommandsMakeNoFirstPull(t *testing.T) {
 	runAgeLab(t, 1, func(l *ageLab) {
 		expectRefusals := func() {
@@ -391,6 +448,21 @@ func TestSyncAndSiteWait(t *testing.T) {
 		for _, tag := range []string{"v", "added"} {
 			shop.await("the tag "+tag+" at the site", func() error { return shop.tagged(l.repo, tag, next.Digest) })
 		}
+	})
+}
+
+func TestVersionComesOfAgeBehindAYoungerOne(t *testing.T) {
+	runAgeLab(t, 1, func(l *ageLab) {
+		older := l.publish("1.1.0")
+		l.sync(0, admin.Sync{Repo: l.repo, Newest: 1})
+		l.synced(0, l.repo)
+		time.Sleep(testMinAge / 2)
+		l.publish("1.2.0")
+		l.again(0, l.repo)
+
+		l.awaitTag("1.1.0", older)
+		failOnError(l.t, l.linksAre(true, l.repo, older)())
+		l.expectListed("1.1.0", "v")
 	})
 }
 

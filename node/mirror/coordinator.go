@@ -179,7 +179,7 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if err == nil {
 		return f, nil
 	}
-	if q.Have == "" {
+	if q.Have == "" || o.isFirstPullWithdrawn(ctx, key, err) {
 		return lookupResult{}, clientError(o.u, err)
 	}
 	if o.isRevoked(q.Repo) {

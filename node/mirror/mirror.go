@@ -350,7 +350,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		m.tagCache.Remove(key) // a client or a site list may have set the tag since
 	}
 	last, _ := m.tagCache.Get(key)
-	if q.IsNoPull && (last.IsUnset || (last.Warning != "" && last.Digest == m.findFirstPulled(key))) {
+	if q.IsNoPull && (last.IsUnset || (last.Warning != "" && last.stored == "")) {
 		last = cachedTag{} // that answer is only for pulls
 	}
 	if m.isFresh(key, last) && m.canServeManifest(q.Repo, last.Digest) && !m.mayBeRecalled(u, q.Repo, last.Digest) {

@@ -40,9 +40,17 @@ type tagAnswer struct {
 
 // isSubjectToAge reports whether a tag must wait before it moves from one image to another. Signatures and attestations
 // do not, because the image that is served needs them at once.
-func isSubjectToAge(u *upstreamConfig, tag string, from, to digest.Digest) bool {
-	isAttachment := oci.SubjectOfTag(tag, to) != "" && (from == "" || oci.SubjectOfTag(tag, from) != "")
-	return u.MinAge > 0 && from != to && !isAttachment
+func (m *Mirror) isSubjectToAge(u *upstreamConfig, tag reference, from, to digest.Digest) bool {
+	if u.MinAge == 0 || from == to {
+		return false
+	}
+	if oci.SubjectOfTag(tag.name, to) == "" || (from != "" && oci.SubjectOfTag(tag.name, from) == "") {
+		return true
+	}
+
+	// A new tag that is named after its own image waits, and does not become an attachment by being overwritten.
+	s, err := m.waiting.Find(tag.toWaitingTag())
+	return err != nil || s.Digest != ""
 }
 
 // ageVerdict says whether a tag follows an answer of its upstream.
@@ -55,7 +63,7 @@ type ageVerdict struct {
 // here, since also one that changes nothing ends the wait for another image.
 func (o *upstreamClient) decideOnAge(ctx context.Context, a tagAnswer) (ageVerdict, error) {
 	m := o.m
-	if !isSubjectToAge(o.u, a.tag.name, a.stored, a.atUpstream) {
+	if !m.isSubjectToAge(o.u, a.tag, a.stored, a.atUpstream) {
 		if a.stored == a.atUpstream {
 			o.dropSighting(ctx, a.tag)
 		}
@@ -119,7 +127,7 @@ func (m *Mirror) guardMinAge(ctx context.Context, p *metadata.Put) error {
 		if err != nil {
 			return err
 		}
-		if !isSubjectToAge(u, tag, current.Digest, p.Manifest.Digest) {
+		if !m.isSubjectToAge(u, reference{p.Repo, tag}, current.Digest, p.Manifest.Digest) {
 			continue
 		}
 
@@ -161,6 +169,16 @@ func (m *Mirror) findFirstPulled(tag reference) digest.Digest {
 		return ""
 	}
 	return s.FirstPulled
+}
+
+// isFirstPullWithdrawn reports whether err says that the upstream has deleted a tag which the mesh has not set. The image
+// of its first pull is then no copy to fall back on.
+func (o *upstreamClient) isFirstPullWithdrawn(ctx context.Context, tag reference, err error) bool {
+	if o.u.MinAge == 0 || !oci.IsManifestUnknown(err) {
+		return false
+	}
+	stored, err := o.m.storedTagDigest(ctx, tag)
+	return err == nil && stored == ""
 }
 
 // findServed returns the image that pulls get during the wait of a sighting, or "".

@@ -179,7 +179,7 @@ func (s *Service) fetchReference(ctx context.Context, i image, ref oci.Reference
 
 func describeFetchFailure(err error) string {
 	switch {
-	case oci.IsManifestUnknown(err):
+	case oci.IsManifestUnknown(err) && !mirror.IsWaiting(err):
 		return "its upstream does not have it"
 	case errors.Is(err, oci.ErrDenied):
 		return "the mesh may need a login at its upstream: " + toPrintable(mirror.SummarizeError(err))

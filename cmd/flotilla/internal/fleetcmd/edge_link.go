@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -73,33 +74,10 @@ func describeLink(link admin.EdgeLink) string {
 	return "unmetered, " + cli.FormatTimeLeft(link.Remaining)
 }
 
-// requireLinkRules returns an error while a member does not know waits and monthly budgets. A node of version 0.10.0 would
-// only warn of such a field, and leave the sites without their limit.
-func requireLinkRules(ctx context.Context, mesh *client.Client, feature string) error {
-	status, err := mesh.Status(ctx)
-	if err != nil {
-		return err
-	}
-
-	var names []string
-	for _, m := range status.Members {
-		if m.Level != 0 && m.Level < metadata.LevelWaiting {
-			names = append(names, m.Name)
-		}
-	}
-	if len(names) == 0 {
-		return nil
-	}
-
-	const maxNames = 10
-	return fmt.Errorf("%s needs feature level %d on every member: upgrade %s, or restart without --feature-level",
-		feature, metadata.LevelWaiting, cli.QuoteIfUnprintable(admin.AbbreviateNames(names, maxNames)))
-}
-
-// checkBudgetSupported is requireLinkRules for an edit that may have a monthly budget.
+// checkBudgetSupported is frame.RequireLevel for an edit that may have a monthly budget.
 func checkBudgetSupported(ctx context.Context, mesh *client.Client, edit admin.SiteEdit) error {
 	if edit.MonthlyBudget == nil && edit.BudgetDay == nil {
 		return nil
 	}
-	return requireLinkRules(ctx, mesh, "a monthly budget")
+	return frame.RequireLevel(ctx, mesh, metadata.LevelWaiting, "a monthly budget")
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // PinCommand builds the command "pin".
@@ -120,7 +121,7 @@ func pinAddCommand() *cobra.Command {
 			}
 		}
 		if wait != 0 {
-			if err := requireLinkRules(c.Context(), r.Client(), "--wait-for-unmetered"); err != nil {
+			if err := frame.RequireLevel(c.Context(), r.Client(), metadata.LevelWaiting, "--wait-for-unmetered"); err != nil {
 				return err
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
@@ -25,4 +26,27 @@ func FindMember(ctx context.Context, r *cli.Remote, name string) (found admin.Me
 		}
 	}
 	return found, false, fmt.Errorf("%w named %s", ErrNoMember, name)
+}
+
+// RequireLevel returns an error while a member is below the feature level that a setting needs. A node of an earlier version
+// would only warn of the unknown field, and leave the mesh without the restriction.
+func RequireLevel(ctx context.Context, mesh *client.Client, level uint32, feature string) error {
+	status, err := mesh.Status(ctx)
+	if err != nil {
+		return err
+	}
+
+	var names []string
+	for _, m := range status.Members {
+		if m.Level != 0 && m.Level < level {
+			names = append(names, m.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+
+	const maxNames = 10
+	return fmt.Errorf("%s needs feature level %d on every member: upgrade %s, or restart without --feature-level",
+		feature, level, cli.QuoteIfUnprintable(admin.AbbreviateNames(names, maxNames)))
 }

@@ -2,6 +2,7 @@ package upstreamcmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -124,7 +125,13 @@ and --client-cert '' the key.`,
 		Args: cli.OneArgument("host"),
 	}
 	flags.add(c)
-	return frame.Editor[admin.UpstreamEdit]{Read: flags.toEdit, Send: (*client.Client).EditUpstream}.BuildCommand(c)
+	send := func(mesh *client.Client, ctx context.Context, host string, edit admin.UpstreamEdit) (admin.Applied, error) {
+		if err := checkMinAgeSupported(ctx, mesh, edit); err != nil {
+			return admin.Applied{}, err
+		}
+		return mesh.EditUpstream(ctx, host, edit)
+	}
+	return frame.Editor[admin.UpstreamEdit]{Read: flags.toEdit, Send: send}.BuildCommand(c)
 }
 
 func upstreamAddCommand() *cobra.Command {
@@ -157,6 +164,9 @@ exclude.`,
 			}
 			edit, err := flags.toEdit(c)
 			if err != nil {
+				return err
+			}
+			if err := checkMinAgeSupported(c.Context(), r.Client(), edit); err != nil {
 				return err
 			}
 

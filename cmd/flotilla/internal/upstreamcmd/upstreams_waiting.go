@@ -17,7 +17,16 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
+
+// checkMinAgeSupported is frame.RequireLevel for an edit that may have a minimum age.
+func checkMinAgeSupported(ctx context.Context, mesh *client.Client, edit admin.UpstreamEdit) error {
+	if edit.MinAge == nil || *edit.MinAge == 0 {
+		return nil
+	}
+	return frame.RequireLevel(ctx, mesh, metadata.LevelWaiting, "a minimum age")
+}
 
 func upstreamAdmitCommand() *cobra.Command {
 	var r cli.Remote

@@ -117,8 +117,8 @@ func (s *Store) SelectNames(ctx context.Context, repo string, tags []string, min
 			shown = append(shown, tag)
 		}
 	}
-	for hash, isOfAge := range known {
-		isChanged = isChanged || (!isOfAge && !listed[hash]) // withdrawn, so it waits anew if it returns
+	for hash := range known {
+		isChanged = isChanged || !listed[hash] // withdrawn, so it waits anew if it returns
 	}
 
 	if !isChanged {

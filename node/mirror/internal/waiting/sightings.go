@@ -149,6 +149,9 @@ func (s *Store) Observe(ctx context.Context, o Observation) (Sighting, error) {
 
 		isNew = next.Digest != o.Digest
 		if isNew {
+			if next.Digest != "" && next.FirstPulled == "" { // a range would get the image that is known to be young
+				next.IsListed = false
+			}
 			next.Digest = o.Digest
 			next.Seen = now.Latest
 			next.IsAdmitted = false

@@ -171,7 +171,8 @@ func TestNamesAge(t *testing.T) {
 			{0, "1 3", "", 2},
 			{minAge / 2, "1 2 3", "1", 3}, // 2 was withdrawn, and waits anew
 			{minAge / 2, "1 2 3", "1 3", 3},
-			{minAge / 2, "2 3", "2 3", 3},
+			{minAge / 2, "2 3", "2 3", 4},
+			{0, "1 2 3", "2 3", 5}, // so does 1, although it was of age
 		} {
 			time.Sleep(row.after)
 			shown, err := s.SelectNames(t.Context(), "up.example/app", strings.Fields(row.listed), minAge)
@@ -180,6 +181,29 @@ func TestNamesAge(t *testing.T) {
 			}
 			s = m.startNode()
 		}
+	})
+}
+
+func TestListedTagIsHiddenWhenItMovesUnpulled(t *testing.T) {
+	runWithStore(t, func(t *testing.T, _ *memoryMesh, s *Store) {
+		expectShown := func(when string, want ...string) {
+			shown, err := s.SelectNames(t.Context(), "up.example/app", []string{"pulled", "synced"}, minAge)
+			if err != nil || !slices.Equal(shown, want) {
+				t.Errorf("%s, the list has %v, with %v, want %v", when, shown, err, want)
+			}
+		}
+		expectShown("at first")
+		time.Sleep(minAge)
+
+		pull := newObservation("pulled", "a")
+		pull.FirstPulled = pull.Digest
+		mustObserve(t, s, pull)
+		mustObserve(t, s, newObservation("synced", "a"))
+		expectShown("with the first images", "pulled", "synced")
+
+		mustObserve(t, s, newObservation("pulled", "b"))
+		mustObserve(t, s, newObservation("synced", "b"))
+		expectShown("after both tags have moved", "pulled")
 	})
 }
 
