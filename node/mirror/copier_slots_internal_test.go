@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -148,6 +149,52 @@ func TestBrokenImagesThatFailLastDoNotEndARun(t *testing.T) {
 
 		if err != nil {
 			m.t.Error(err)
+		}
+	})
+}
+
+// A release moves one tag and adds another. The first has an old image to copy before it shares the copy of the new one.
+func TestTagsThatWaitForAMinimumAgeDoNotWaitForEachOther(t *testing.T) {
+	runWithMirror(t, "the last slot", func(m *loneMirror) {
+		storeLargeIndex := func(layer string) digest.Digest {
+			var entries string
+			for _, config := range "abcdefghijklmnopq" {
+				m.store(mirroredRepo, string(config)+layer)
+				entries += " =" + string(config) + layer
+			}
+			return m.storeIndex(entries)
+		}
+		old, next := storeLargeIndex("y"), storeLargeIndex("z")
+
+		ctx, cancel := context.WithTimeout(m.t.Context(), time.Minute)
+		defer cancel()
+		client := m.clientOf(mirroredRepo)
+		c := newTagCopier(newCopySession(client, client.u), "app", copyRule{isRun: true})
+		c.isPermanent = false // the blobs need no copies
+		for range maxCostlyCopies - 1 {
+			_, err := c.queue.costly.acquire(ctx)
+			m.check(err)
+		}
+
+		m.setHandler(func(w http.ResponseWriter, r *http.Request) {
+			time.Sleep(time.Second)
+			http.NotFound(w, r)
+		})
+		var copies sync.WaitGroup
+		for _, stored := range []digest.Digest{old, ""} {
+			copies.Go(func() {
+				one := c.newTagCopy()
+				defer one.slot.release()
+				if err := one.copyWaitingTag(ctx, tagAnswer{stored: stored}, oci.Descriptor{Digest: next}); !IsWaiting(err) {
+					m.t.Errorf("the copy gives %v, want that the tag waits", err)
+				}
+			})
+			time.Sleep(time.Second / 2)
+		}
+		copies.Wait()
+
+		if _, isCopied := c.copied.Load(next); !isCopied {
+			m.t.Error("the new image is not copied after a minute")
 		}
 	})
 }

@@ -292,7 +292,12 @@ func (t *tagCopy) copyWaitingTag(ctx context.Context, answer tagAnswer, root oci
 		return nil
 	}
 
-	copyImage := t.copyWithAttachments
+	// Each image has its own slot. With that of the old image, this tag could wait for a copy of the new one that needs the slot.
+	copyImage := func(ctx context.Context, root oci.Descriptor) error {
+		one := t.newTagCopy()
+		defer one.slot.release()
+		return one.copyWithAttachments(ctx, root)
+	}
 	if isAttachmentTag(answer.tag.name) { // it is named after its image, whose copy may be waiting for this one
 		copyImage = func(ctx context.Context, root oci.Descriptor) error {
 			_, err := t.copyAttachment(ctx, root)
