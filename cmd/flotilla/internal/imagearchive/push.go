@@ -267,9 +267,22 @@ func (p *pushRun) setTags(ctx context.Context) error {
 		return err
 	}
 
-	return bulk.Send(ctx, p.sender, images, shareOf, func(ctx context.Context, i *Image) error {
-		return i.setTag(ctx, p.registry)
-	})
+	// Retention and pins rank the tags of a repository by when they were set, so chance must not decide their order.
+	earlier := map[*Image][]*Image{}
+	for i := 1; i < len(images); i++ {
+		if images[i].Repo == images[i-1].Repo {
+			earlier[images[i]] = images[i-1 : i]
+		}
+	}
+	for _, wave := range bulk.Waves(images, func(i *Image) []*Image { return earlier[i] }) {
+		err := bulk.Send(ctx, p.sender, wave, shareOf, func(ctx context.Context, i *Image) error {
+			return i.setTag(ctx, p.registry)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (i Image) setTag(ctx context.Context, registry Registry) error {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +54,27 @@ func TestImagesShareTheirRoundTripsAndTheirBase(t *testing.T) {
 		if err != nil || len(registry.tags) != count || registry.uploaded != count+1 || took > 8 {
 			t.Errorf("set %d tags after %d uploads in %d round trips, %v; want %d, one more, and 8",
 				len(registry.tags), registry.uploaded, took, err, count)
+		}
+	})
+}
+
+func TestTagsOfARepositoryAreSetInTheOrderOfTheirNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		want := []string{"app:b1", "app:b2", "app:b3"}
+		list, _ := json.Marshal([]legacyImage{{Config: "config", RepoTags: want, Layers: []string{"base.tar"}}})
+		f := files{
+			"base.tar":         "base",
+			"config":           fmt.Sprintf(`{"rootfs":{"diff_ids":[%q]}}`, digest.FromString("base")),
+			legacyManifestFile: string(list),
+		}
+		delays := map[string]time.Duration{"b1": 2 * roundTrip, "b2": roundTrip}
+		registry := refusingRegistry{&memoryRegistry{has: map[string]bool{}}, func(tag string) bool {
+			time.Sleep(delays[tag])
+			return false
+		}}
+
+		if _, err := read(t, f).Push(t.Context(), registry, noProgress{}); err != nil || !slices.Equal(registry.tags, want) {
+			t.Errorf("the push sets %v, %v; want %v", registry.tags, err, want)
 		}
 	})
 }
