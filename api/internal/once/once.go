@@ -1,5 +1,3 @@
-// Package once gives the repeats of a request the result of the first, so that a double click or a reload does not
-// act twice. It knows the requests of one node only.
 package once
 
 import (
