@@ -36,7 +36,7 @@ spec:
                 name: {{ include "flotilla.name" . }}
                 port: { name: registry }
           {{- if .Values.ingress.sites }}
-          {{- range list "enrol" "list" "manifests" "report" }}
+          {{- range list "enrol" "list" "logbook" "manifests" "report" }}
           - path: /flotilla/v1/edge/{{ . }}
             pathType: Exact
             backend:
