@@ -10,6 +10,8 @@ import (
 	"net/url"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // Pusher pushes images with the rights of a Client. An account, or a client without credentials, uses
@@ -87,6 +89,14 @@ func (p *Pusher) PushManifest(ctx context.Context, repo, tag, mediaType string, 
 		method: http.MethodPut, path: "/v2/" + repo + "/manifests/" + d.String(), query: nonEmptyQuery(map[string]string{"tag": tag}),
 		body: bytes.NewReader(body), contentType: mediaType,
 	})
+}
+
+// MaySetTagsAtOnce reports whether p may call SetTags. An account may be behind a proxy that passes only the registry API.
+func (p *Pusher) MaySetTagsAtOnce() bool { return p.isOperator }
+
+// SetTags is Client.SetTags.
+func (p *Pusher) SetTags(ctx context.Context, batch admin.TagBatch) (admin.TagBatch, error) {
+	return p.client.SetTags(ctx, batch)
 }
 
 // FetchManifest returns the manifest that tag names in repo, or nil if there is no such tag.

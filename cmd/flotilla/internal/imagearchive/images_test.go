@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -87,6 +88,9 @@ type memoryRegistry struct {
 	has      map[string]bool // REPO@DIGEST of blobs and manifests
 	tags     []string        // in the order in which they were set
 	uploaded int
+
+	takesBatches bool
+	batches      int
 }
 
 func (r *memoryRegistry) ReuseBlob(_ context.Context, repo string, d digest.Digest, from string) (bool, error) {
@@ -117,6 +121,21 @@ func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType st
 		r.tags = append(r.tags, repo+":"+tag)
 	}
 	return nil
+}
+
+func (r *memoryRegistry) MaySetTagsAtOnce() bool { return r.takesBatches }
+
+func (r *memoryRegistry) SetTags(_ context.Context, batch admin.TagBatch) (admin.TagBatch, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, t := range batch.Tags {
+		if !r.takesBatches || !r.has[t.Repository+"@"+t.Image] {
+			return batch, errRefused
+		}
+		r.tags = append(r.tags, t.Repository+":"+t.Tag)
+	}
+	r.batches++
+	return batch, nil
 }
 
 // FetchManifest finds no tag, as in a first import.

@@ -10,10 +10,12 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // Registry takes many pushes at once; client.Pusher implements it.
@@ -26,6 +28,9 @@ type Registry interface {
 	PushManifest(ctx context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error
 	// FetchManifest returns the manifest that tag names, or nil if there is no such tag.
 	FetchManifest(ctx context.Context, repo, tag string) ([]byte, error)
+	// SetTags sets several tags in one commit. It may be called only if MaySetTagsAtOnce is true.
+	SetTags(ctx context.Context, batch admin.TagBatch) (admin.TagBatch, error)
+	MaySetTagsAtOnce() bool
 }
 
 // Progress follows a push. It gets one call at a time, and only the latest reader of Track is read.
@@ -267,7 +272,12 @@ func (p *pushRun) setTags(ctx context.Context) error {
 		return err
 	}
 
-	// Retention and pins rank the tags of a repository by when they were set, so chance must not decide their order.
+	// Retention and pins rank the tags of a repository by when they were set, and then by name, so chance must not decide
+	// their order.
+	if p.registry.MaySetTagsAtOnce() {
+		return p.setTagsInBatches(ctx, images)
+	}
+
 	earlier := map[*Image][]*Image{}
 	for i := 1; i < len(images); i++ {
 		if images[i].Repo == images[i-1].Repo {
@@ -279,6 +289,20 @@ func (p *pushRun) setTags(ctx context.Context) error {
 			return i.setTag(ctx, p.registry)
 		})
 		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *pushRun) setTagsInBatches(ctx context.Context, images []*Image) error {
+	for chunk := range slices.Chunk(images, metadata.MaxTagsAtOnce) {
+		var batch admin.TagBatch
+		for _, i := range chunk {
+			batch.Tags = append(batch.Tags, admin.BatchTag{Repository: i.Repo, Tag: i.Tag, Image: i.rootManifest().Digest.String()})
+		}
+
+		if _, err := p.registry.SetTags(ctx, batch); err != nil {
 			return err
 		}
 	}

@@ -78,3 +78,22 @@ func TestTagsOfARepositoryAreSetInTheOrderOfTheirNames(t *testing.T) {
 		}
 	})
 }
+
+func TestAnOperatorSetsTagsInBatchesInTheOrderOfTheirNames(t *testing.T) {
+	var want []string
+	for i := range 300 {
+		want = append(want, fmt.Sprintf("app:b%03d", i))
+	}
+	list, _ := json.Marshal([]legacyImage{{Config: "config", RepoTags: want, Layers: []string{"base.tar"}}})
+	f := files{
+		"base.tar":         "base",
+		"config":           fmt.Sprintf(`{"rootfs":{"diff_ids":[%q]}}`, digest.FromString("base")),
+		legacyManifestFile: string(list),
+	}
+	registry := &memoryRegistry{has: map[string]bool{}, takesBatches: true}
+
+	_, err := read(t, f).Push(t.Context(), registry, noProgress{})
+	if err != nil || registry.batches != 2 || !slices.Equal(registry.tags, want) {
+		t.Errorf("the push sets %v in %d batches, %v; want 300 tags in order, in 2", registry.tags, registry.batches, err)
+	}
+}
