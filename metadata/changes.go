@@ -16,7 +16,7 @@ import (
 // Changes has what clients have asked for at the end of a Raft log. It includes commands that were never committed or were
 // rejected, because a stopped node cannot tell. Its JSON is a summary for nodes of other epochs.
 type Changes struct {
-	// Logged has all changes of settings, and the newest change of each tag and digest, from the oldest.
+	// Logged has all changes of settings, and the newest change and deletion of each tag and digest, from the oldest.
 	Logged []LoggedChange `json:"-"`
 
 	Images   int `json:"images,omitempty"`   // pushes, moves and deletions
@@ -33,11 +33,17 @@ type Changes struct {
 // Position identifies an entry of the Raft log.
 type Position = state.Position
 
+// Fork is the last entry that two logs share.
+type Fork struct {
+	Position
+	Time time.Time // the log time there, rounded down; zero if it is unknown
+}
+
 // IsEmpty reports whether there is certainly no change.
 func (c Changes) IsEmpty() bool { return c.Images == 0 && c.Settings == 0 && !c.IsIncomplete }
 
 // ListChanges returns the changes in this node's log that are newer than since.
-func (c *Catalog) ListChanges(ctx context.Context, since Position) (Changes, error) {
+func (c *Catalog) ListChanges(ctx context.Context, since Fork) (Changes, error) {
 	_, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return Changes{}, err
@@ -48,7 +54,8 @@ func (c *Catalog) ListChanges(ctx context.Context, since Position) (Changes, err
 	if err != nil {
 		return Changes{}, wrapReadError("snapshots", err)
 	}
-	return changeLog{c.logs, snapshots, c.state.Last()}.readChanges(since), nil
+	log := changeLog{entries: c.logs, snapshots: snapshots, lastCommand: c.state.Last(), state: c.state}
+	return log.readChanges(since), nil
 }
 
 // changeLog is a Raft log, with what is known of the entries that it lacks.
@@ -56,53 +63,16 @@ type changeLog struct {
 	entries     raft.LogStore
 	snapshots   []raftstore.SnapshotMeta
 	lastCommand Position
+	state       *state.State
+	isDamaged   bool
 }
 
-// readChanges returns the changes that are newer than since. Entries are compared by term first, because another leader
-// may have written its own entries at indexes below that of since.
-func (l changeLog) readChanges(since Position) (found Changes) {
-	first, firstErr := l.entries.FirstIndex()
-	last, lastErr := l.entries.LastIndex()
-	if firstErr != nil || lastErr != nil {
-		return Changes{IsIncomplete: true}
-	}
-
-	// A state from a snapshot can have commands that this log never had.
-	if first == 0 || last < l.lastCommand.Index {
-		return Changes{IsIncomplete: since.Before(l.lastCommand)}
-	}
-
-	var changes []LoggedChange  // from the newest
-	isSeen := map[string]bool{} // a retry appends its command again
-	for index := last; index >= first; index-- {
-		var entry raft.Log
-		if l.entries.GetLog(index, &entry) != nil {
-			found.IsIncomplete = true
-			break
-		}
-		if !since.Before(Position{Term: entry.Term, Index: index}) {
-			break
-		}
-
-		if index == first && first > 1 && since.Before(l.boundPredecessor(entry)) {
-			found.IsIncomplete = true
-		}
-		if entry.Type != raft.LogCommand {
-			continue
-		}
-
-		cmd := new(wire.Command)
-		if proto.Unmarshal(entry.Data, cmd) != nil {
-			found.IsIncomplete = true
-			continue
-		}
-		if !isRequested(cmd) || isSeen[cmd.RequestId] {
-			continue
-		}
-		isSeen[cmd.RequestId] = cmd.RequestId != ""
-		for _, change := range slices.Backward(listEffects(cmd)) {
-			changes = append(changes, change)
-		}
+// readChanges returns the changes that are newer than since.
+func (l changeLog) readChanges(since Fork) (found Changes) {
+	changes, isComplete := l.readLog(since.Position)
+	if !isComplete || l.isDamaged {
+		found.IsIncomplete = true
+		changes = l.addCompacted(changes, since.Time)
 	}
 
 	found.Logged = keepNewestStates(changes)
@@ -118,6 +88,54 @@ func (l changeLog) readChanges(since Position) (found Changes) {
 		}
 	}
 	return found
+}
+
+// readLog returns the changes of the entries that are newer than since, from the newest. Entries are compared by term first,
+// because another leader may have written its own entries at indexes below that of since.
+func (l changeLog) readLog(since Position) (changes []LoggedChange, isComplete bool) {
+	first, firstErr := l.entries.FirstIndex()
+	last, lastErr := l.entries.LastIndex()
+	if firstErr != nil || lastErr != nil {
+		return nil, false
+	}
+
+	// A state from a snapshot can have commands that this log never had.
+	if first == 0 || last < l.lastCommand.Index {
+		return nil, !since.Before(l.lastCommand)
+	}
+
+	isComplete = true
+	isSeen := map[string]bool{} // a retry appends its command again
+	for index := last; index >= first; index-- {
+		var entry raft.Log
+		if l.entries.GetLog(index, &entry) != nil {
+			return changes, false
+		}
+		if !since.Before(Position{Term: entry.Term, Index: index}) {
+			break
+		}
+
+		if index == first && first > 1 && since.Before(l.boundPredecessor(entry)) {
+			isComplete = false
+		}
+		if entry.Type != raft.LogCommand {
+			continue
+		}
+
+		cmd := new(wire.Command)
+		if proto.Unmarshal(entry.Data, cmd) != nil {
+			isComplete = false
+			continue
+		}
+		if !isRequested(cmd) || isSeen[cmd.RequestId] {
+			continue
+		}
+		isSeen[cmd.RequestId] = cmd.RequestId != ""
+		for _, change := range slices.Backward(listEffects(cmd)) {
+			changes = append(changes, change)
+		}
+	}
+	return changes, isComplete
 }
 
 // boundPredecessor returns the latest position that the entry before first, which the log lacks, can have had.

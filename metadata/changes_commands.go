@@ -34,7 +34,7 @@ type LoggedChange struct {
 
 	// Audit is nil for a change that the audit trail omits.
 	Audit *AuditEntry
-	// Edits have no Before. Their values may contain secrets.
+	// Edits have no Before. Their values may contain secrets. They are the present ones if the log lacks the change.
 	Edits []Edit
 }
 
@@ -131,41 +131,52 @@ func addSettings(change LoggedChange, cmd *wire.Command) LoggedChange {
 	return change
 }
 
-// keepNewestStates takes changes from the newest to the oldest. It keeps those of settings, and the newest of each tag and
-// digest. It omits a manifest without a tag if a later change sets a tag on it, or on its index.
-func keepNewestStates(changes []LoggedChange) (kept []LoggedChange) {
-	type name struct{ repo, tag, digest string }
-	isSettled := map[name]bool{}
-	deletions := map[name]LoggedChange{} // of manifests
+// imageName has either a tag or a digest.
+type imageName struct{ repo, tag, digest string }
 
-	for _, c := range changes {
+// keepNewestStates takes changes from the newest to the oldest. It keeps those of settings, and the newest of each tag and
+// digest. It omits a manifest without a tag if a later change sets a tag on it, or on its index. Only a deletion replaces a
+// deletion, because any other change may have been rejected.
+func keepNewestStates(changes []LoggedChange) (kept []LoggedChange) {
+	isSettled := map[imageName]bool{}
+	isDeleted := map[imageName]bool{}
+	nextChange := map[imageName]int{}   // by index in changes
+	nextDeletion := map[imageName]int{} // likewise
+
+	for i, c := range changes {
 		if c.Action == ActionConfigure {
 			kept = append(kept, c)
 			continue
 		}
 
-		manifest := name{repo: c.Repo, digest: c.Digest}
+		manifest := imageName{repo: c.Repo, digest: c.Digest}
 		own := manifest
 		if c.Tag != "" {
-			own = name{repo: c.Repo, tag: c.Tag}
+			own = imageName{repo: c.Repo, tag: c.Tag}
 		}
 		for _, child := range c.children {
-			isSettled[name{repo: c.Repo, digest: child}] = true
+			isSettled[imageName{repo: c.Repo, digest: child}] = true
 		}
-		if c.Action == ActionDelete && c.Tag == "" {
-			deletions[manifest] = c
+
+		// The tag has gone with its manifest, unless it had moved on. It may still name an earlier one on the other side.
+		if at, hasGone := nextDeletion[manifest]; hasGone && c.Tag != "" && nextChange[own] <= at {
+			tag := c.Tag
+			c = changes[at]
+			c.Tag = tag
+			c.Digest = ""
 		}
-		if isSettled[own] {
+		nextChange[own] = i
+
+		isDeletion := c.Action == ActionDelete || c.Action == ActionDeleteBlob
+		if c.Action == ActionDelete {
+			nextDeletion[own] = i
+		}
+		if isDeleted[own] || (isSettled[own] && !isDeletion) {
 			continue
 		}
-		isSettled[own] = true
 
-		// The tag has gone with its manifest, but may still name an earlier one on the other side.
-		if deletion, isDeleted := deletions[manifest]; isDeleted && c.Tag != "" {
-			deletion.Tag = c.Tag
-			deletion.Digest = ""
-			c = deletion
-		}
+		isDeleted[own] = isDeletion
+		isSettled[own] = true
 		if c.Digest != "" {
 			isSettled[manifest] = true
 		}

@@ -7,10 +7,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -57,7 +59,7 @@ func TestWhichEntriesAreNewer(t *testing.T) {
 		log.snapshots[0].Index = row.snapshot.Index
 		must(t, log.entries.StoreLogs(row.entries))
 
-		got := log.readChanges(since)
+		got := log.readChanges(Fork{Position: since})
 		if got.Images != row.images || got.IsIncomplete != row.isIncomplete || got.IsEmpty() != (row.images == 0 && !row.isIncomplete) {
 			t.Errorf("%s: the changes are %+v, want %d images and incomplete: %v", name, got, row.images, row.isIncomplete)
 		}
@@ -74,7 +76,7 @@ func listLogged(t *testing.T, commands ...*wire.Command) string {
 	}
 
 	var names []string
-	for _, c := range log.readChanges(Position{}).Logged {
+	for _, c := range log.readChanges(Fork{}).Logged {
 		names = append(names, strings.Join(strings.Fields(fmt.Sprint(c.Action, " ", c.Tag, " ", c.Digest)), " "))
 	}
 	return strings.Join(names, "; ")
@@ -95,16 +97,20 @@ func TestChangesHaveTheNewestStateOfEachTag(t *testing.T) {
 		commands []*wire.Command
 		want     string
 	}{
-		"two tags":             {[]*wire.Command{push("v w", "x")}, "push v x; push w x"},
-		"a tag moves":          {[]*wire.Command{push("v", "x"), push("v", "y")}, "push v y"},
-		"another repository":   {[]*wire.Command{push("v", "x"), elsewhere}, "push v x; push v y"},
-		"a tag is deleted":     {[]*wire.Command{push("v", "x"), untag}, "deletion v"},
-		"and pushed again":     {[]*wire.Command{untag, push("v", "x")}, "push v x"},
-		"its image is deleted": {[]*wire.Command{push("v", "x"), deleteX}, "deletion v; deletion x"},
-		"and gets another tag": {[]*wire.Command{push("v", "x"), deleteX, push("w", "x")}, "deletion v; push w x"},
-		"an index":             {[]*wire.Command{push("", "x"), push("", "y"), push("v", "z", "x")}, "push y; push v z"},
-		"equal settings":       {[]*wire.Command{setting("1"), setting("2")}, "change; change"},
-		"a retry":              {[]*wire.Command{setting("1"), setting("1")}, "change"},
+		"two tags":               {[]*wire.Command{push("v w", "x")}, "push v x; push w x"},
+		"a tag moves":            {[]*wire.Command{push("v", "x"), push("v", "y")}, "push v y"},
+		"another repository":     {[]*wire.Command{push("v", "x"), elsewhere}, "push v x; push v y"},
+		"a tag is deleted":       {[]*wire.Command{push("v", "x"), untag}, "deletion v"},
+		"and pushed again":       {[]*wire.Command{untag, push("v", "x")}, "deletion v; push v x"},
+		"and deleted again":      {[]*wire.Command{untag, push("v", "x"), untag}, "deletion v"},
+		"a push after its image": {[]*wire.Command{push("v", "x"), deleteX, push("v", "y")}, "deletion v; deletion x; push v y"},
+		"it has moved on":        {[]*wire.Command{push("v", "x"), push("v", "y"), deleteX}, "push v y; deletion x"},
+		"a deleted platform":     {[]*wire.Command{deleteX, push("v", "z", "x")}, "deletion x; push v z"},
+		"its image is deleted":   {[]*wire.Command{push("v", "x"), deleteX}, "deletion v; deletion x"},
+		"and gets another tag":   {[]*wire.Command{push("v", "x"), deleteX, push("w", "x")}, "deletion v; deletion x; push w x"},
+		"an index":               {[]*wire.Command{push("", "x"), push("", "y"), push("v", "z", "x")}, "push y; push v z"},
+		"equal settings":         {[]*wire.Command{setting("1"), setting("2")}, "change; change"},
+		"a retry":                {[]*wire.Command{setting("1"), setting("1")}, "change"},
 	} {
 		if got := listLogged(t, row.commands...); got != row.want {
 			t.Errorf("%s: the changes are %q, want %q", name, got, row.want)
@@ -164,7 +170,7 @@ func TestOnlySettingsAndSitesCountAsConfiguration(t *testing.T) {
 func TestLogThatCannotBeReadMayHaveChanges(t *testing.T) {
 	logs := newIdleCatalog(t, nil).logs
 	for _, entries := range []*faultyWAL{{WAL: logs, firstErr: syscall.EIO}, {WAL: logs, lastErr: syscall.EIO}} {
-		if got := (changeLog{entries: entries}).readChanges(Position{Term: 2, Index: 5}); got.IsEmpty() {
+		if got := (changeLog{entries: entries}).readChanges(Fork{Position: Position{Term: 2, Index: 5}}); got.IsEmpty() {
 			t.Errorf("with %+v the changes are %+v, want them incomplete", entries, got)
 		}
 	}
@@ -174,7 +180,66 @@ func TestChangesEndAtAnUnreadableEntry(t *testing.T) {
 	log := changeLog{entries: raft.NewInmemStore()}
 	must(t, log.entries.StoreLogs([]*raft.Log{newPushEntry(1, 1), newPushEntry(1, 3)}))
 
-	if got := log.readChanges(Position{}); got.Images != 1 || !got.IsIncomplete {
+	if got := log.readChanges(Fork{}); got.Images != 1 || !got.IsIncomplete {
 		t.Errorf("the changes of a whole log with a gap are %+v, want the one after the gap, and incomplete", got)
 	}
+}
+
+func TestCompactionHidesNoRevocation(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSettledMesh(t, 1, 1).leader()
+		set := func(key string) {
+			details := fmt.Appendf(nil, `{"diff": [{"key": %q}]}`, key)
+			ctx := WithAuditor(t.Context(), func(string, []Edit) (AuditEntry, func()) {
+				return AuditEntry{Operation: "set", Details: details}, func() {}
+			})
+			_, err := n.Change(ctx, "ann", Change{Key: key, Value: []byte("value")})
+			must(t, err)
+		}
+		pushAndDelete := func(actor, tag string) {
+			must(t, n.push("r", tag, 1))
+			_, err := n.DeleteTag(WithActor(t.Context(), actor), "r", tag)
+			must(t, err)
+		}
+
+		set("shared")
+		pushAndDelete("ann", "shared")
+		time.Sleep(time.Second)
+		must(t, n.push("r", "fork", 1))
+		fork := Fork{Position: n.state.Last(), Time: n.LogTime()}
+
+		set("compacted")
+		pushAndDelete("ann", "compacted")
+		pushAndDelete(RetentionActor, "expired")
+		pushAndDelete("ann", "back")
+		must(t, n.push("r", "back", 1))
+		must(t, n.AppendAuditEntry(t.Context(), AuditEntry{Operation: "download", Details: []byte("{}")}))
+		must(t, n.compactLog(t.Context(), 1))
+		time.Sleep(time.Second)
+		set("logged")
+		pushAndDelete("ann", "logged")
+
+		running, err := n.ListChanges(t.Context(), fork)
+		must(t, err)
+		n.stop()
+		stopped, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, DryRun: true, Since: &fork, Log: testLog()})
+		must(t, err)
+
+		want := []string{"compacted=value", "deletion compacted", "deletion logged", "logged=value"}
+		for _, changes := range []Changes{running, stopped.Changes} {
+			var got []string
+			for _, c := range changes.Logged {
+				if len(c.Edits) > 0 {
+					got = append(got, c.Edits[0].Key+"="+string(c.Edits[0].After))
+				} else {
+					got = append(got, string(c.Action)+" "+c.Tag)
+				}
+			}
+			slices.Sort(got)
+			if !slices.Equal(got, want) || !changes.IsIncomplete {
+				t.Errorf("the changes are %q (incomplete: %t), want %q, and incomplete", got, changes.IsIncomplete, want)
+			}
+		}
+	})
 }

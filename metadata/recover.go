@@ -46,7 +46,7 @@ type RecoverConfig struct {
 	Log    *slog.Logger
 
 	// Since, unless nil, asks for Recovered.Changes.
-	Since *Position
+	Since *Fork
 	// Audit, unless nil, enters the audit trail together with the new epoch.
 	Audit *AuditEntry
 

@@ -56,8 +56,8 @@ func (r *recovery) preview() (out Recovered, err error) {
 		}
 	}
 	if r.cfg.Since != nil {
-		out.Changes = changeLog{r.logs, metas, out.LastCommand}.readChanges(*r.cfg.Since)
-		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil
+		log := changeLog{entries: r.logs, snapshots: metas, lastCommand: out.LastCommand, state: r.state, isDamaged: r.damagedLog != nil}
+		out.Changes = log.readChanges(*r.cfg.Since)
 	}
 	if r.damagedLog != nil {
 		out.LogDamage = r.damagedLog.Problem().Error()

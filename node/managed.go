@@ -23,7 +23,7 @@ func (n *Node) isRepairedAtStart(err error) bool {
 }
 
 // NeedsOperator reports whether every start would end like the Run that has returned err, so that a supervisor should not
-// restart the node. A fenced node that could not compare its log needs none: its next start may rejoin.
+// restart the node. A fenced node that could not reach the recovered mesh needs none: its next start may rejoin.
 func NeedsOperator(err error) bool {
 	causes := []error{ErrConfig, ErrRemoved, datadir.ErrRejoinNeeded, errNewerChanges}
 	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })

@@ -142,20 +142,17 @@ func (l lostList) checkNames(lost []sideChange) error {
 	return nil
 }
 
-// listCommands returns the printed commands, with the flags that confirm them.
+// listCommands returns the printed commands, and lets them move tags.
 func (l lostList) listCommands() (commands []string) {
 	for _, c := range l.Changes {
 		for _, command := range c.Commands {
-			if strings.HasPrefix(command, "flotilla rm ") {
-				command += " --yes"
-			}
 			if c.Kind != "image" {
 				commands = append(commands, command)
 			}
 		}
 	}
 	for _, command := range l.Restore {
-		commands = append(commands, command+" --overwrite-tags --yes")
+		commands = append(commands, command+" --overwrite-tags")
 	}
 	return commands
 }

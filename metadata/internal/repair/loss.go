@@ -77,7 +77,7 @@ func (l Loss) Describe(dir string) string {
 	file := cmp.Or(l.OldFile, filepath.Join(dir, LossFile))
 	if len(l.Changes) > 0 {
 		file += fmt.Sprintf(", which names the revocations; on %s, flotilla recover --rejoin lists all changes, "+
-			"and keeps that list in raft.aside-N.txt", l.NodeName)
+			"and keeps that list in raft.aside-N.txt (if it runs 0.10.0, first upgrade it and start it once)", l.NodeName)
 	}
 	return fmt.Sprintf("%s; deletions, removals of accounts and blocks of that time are undone too; this node collects no blobs until %s, "+
 		"or until you delete %s", l.Summarize(), end, file)

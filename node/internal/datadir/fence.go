@@ -21,7 +21,7 @@ const FenceFile = "fenced"
 // ErrFenced marks the error of a node whose fence is on disk.
 var ErrFenced = errors.New("this mesh was recovered without this node")
 
-// ErrRejoinNeeded is the ErrFenced of a node that has compared its log, so that only flotilla recover --rejoin lets it start.
+// ErrRejoinNeeded is the ErrFenced of a node that has compared its log or cannot read it, so that a restart does not help.
 var ErrRejoinNeeded = fmt.Errorf("%w", ErrFenced)
 
 // fencedError says that the mesh was recovered without this node, what each side lacks, and what to do.
@@ -29,14 +29,14 @@ func (f *Dir) fencedError(epoch string) error {
 	const rejoin = "flotilla recover --rejoin"
 	verdict := ErrFenced
 	lacks := "its changes could not be compared with those of the recovered mesh, which the next start tries again"
-	advice := "to give up any newer changes, run " + rejoin + " --accept-loss"
+	advice := "to give up any newer changes, run " + rejoin + " --accept-loss --yes"
 	if c := f.readComparison(); c != nil && c.Own.Epoch == f.CurrentState().Epoch {
 		verdict = ErrRejoinNeeded
 		c.Behind.Revocations = 0 // those are in force
 		lacks = fmt.Sprintf("the recovered mesh lacks %s of this node, and this node lacks %s of that mesh", nameChanges(c.Ahead), nameChanges(c.Behind))
-		advice = "repeat this node's changes there, which flotilla recover --rejoin lists in full, and run " + rejoin + " --accept-loss"
+		advice = "repeat this node's changes there, which flotilla recover --rejoin lists in full, and run " + rejoin + " --accept-loss --yes"
 		if c.Ahead.IsEmpty() {
-			advice = "run " + rejoin
+			advice = "run " + rejoin + " --yes"
 		}
 	}
 

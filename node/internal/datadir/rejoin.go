@@ -44,9 +44,10 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 	plan.files = f.findLostFiles("")
 
 	// If both sides were recovered, this one loses all changes of its epoch.
-	var since *metadata.Position
+	var since *metadata.Fork
 	if origin := f.LoadOrigin(); origin != nil && !f.IsFenced() {
-		since = &metadata.Position{Term: origin.From.Term, Index: origin.From.Index + 1}
+		since = new(origin.From.Fork())
+		since.Index++
 	}
 	found, err := f.InspectMetadata(since, log)
 	if !found.HasRival && !f.IsFenced() {
@@ -148,6 +149,9 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 	case isManaged:
 		next.LastChange = FindLastChange(found)
 		next.MustKeepChanges = true
+	case err != nil:
+		return fmt.Errorf("%w, and its metadata cannot be read (%v): repair the disk, and start the node; or, to give up any newer "+
+			"changes, run flotilla recover --rejoin --accept-loss --yes, which keeps the blobs", ErrRejoinNeeded, err)
 	default:
 		return nil
 	}
@@ -168,7 +172,7 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 }
 
 // InspectMetadata describes the metadata of the stopped node, with the changes after since unless that is nil.
-func (f *Dir) InspectMetadata(since *metadata.Position, log *slog.Logger) (metadata.Recovered, error) {
+func (f *Dir) InspectMetadata(since *metadata.Fork, log *slog.Logger) (metadata.Recovered, error) {
 	cfg := metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log}
 	found, err := metadata.Recover(cfg)
 	found.Changes = lost.AddNames(found.Changes)

@@ -86,6 +86,18 @@ func TestWhenAFencedNodeRejoins(t *testing.T) {
 	}
 }
 
+func TestOnlyAFencedNodeWithAReadableLogIsWorthARestart(t *testing.T) {
+	member := foundMesh(t)
+	if _, err := copyAfter(t, member, fence).PrepareToStart(false, false, discard); errors.Is(err, ErrRejoinNeeded) {
+		t.Errorf("a node that has not compared its log ends with %v, want a restart", err)
+	}
+
+	_, err := copyAfter(t, member, fence, removeFile("raft/state")).PrepareToStart(false, false, discard)
+	if !errors.Is(err, ErrRejoinNeeded) {
+		t.Errorf("a node with unreadable metadata ends with %v, want no restart", err)
+	}
+}
+
 func TestRemovedNodeRenewsItsIdentityOnlyIfAllowed(t *testing.T) {
 	member := foundMesh(t)
 	f := copyAfter(t, member, fence, compared(Comparison{IsFailover: true}))

@@ -25,6 +25,11 @@ func (p LogPosition) Time() time.Time {
 	return time.Unix(p.Written, 0)
 }
 
+// Fork returns p as the last entry that two logs share.
+func (p LogPosition) Fork() metadata.Fork {
+	return metadata.Fork{Position: metadata.Position{Term: p.Term, Index: p.Index}, Time: p.Time()}
+}
+
 // IsAfter reports whether p is newer than q, which must be of the same epoch.
 func (p LogPosition) IsAfter(q LogPosition) bool {
 	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index)) > 0

@@ -75,7 +75,7 @@ func describeImage(l metadata.LoggedChange) Change {
 	switch l.Action {
 	case metadata.ActionDelete:
 		c.Kind = Revocation
-		c.Commands = appendCommand(nil, "rm", c.Subject)
+		c.Commands = appendCommand(nil, "rm", c.Subject, "--yes")
 	case metadata.ActionDeleteBlob:
 		c.Kind = Revocation
 	}

@@ -38,6 +38,15 @@ func image(action metadata.Action, repo, tag string) metadata.LoggedChange {
 func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 	const robot = `{"kind": "robot", "hash": "SECRET"}`
 	const keepsOld = `{"kind": "robot", "secrets": [{"hash": "SECRET", "expires": "0001-01-02T00:00:00Z"}]}`
+	slowRotation := edit("auth/account/ci", "hash", "(hidden)", keepsOld)
+	slowRotation.Audit.Details, _ = json.Marshal(admin.AuditDetails{Diff: []admin.AuditChange{
+		{Key: "auth/account/ci", Field: "hash", Before: "(hidden)", After: "(hidden)"},
+		{Key: "auth/account/ci", Field: "secrets[0]", After: `{"expires": "0001-01-02T00:00:00Z"}`},
+	}})
+	liftedLater := edit("block/d", "", "", "")
+	liftedLater.Audit.Details, _ = json.Marshal(admin.AuditDetails{Diff: []admin.AuditChange{
+		{Key: "block/d", After: `{"repository": "app", "digest": "d", "reason": "r"}`},
+	}})
 	enrolment := metadata.LoggedChange{Action: metadata.ActionConfigure, Edits: []metadata.Edit{{Key: "site/s", After: []byte(robot)}}}
 
 	for _, row := range []struct {
@@ -52,7 +61,10 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 		{edit("auth/account/ci", "", "", robot), Setting, "robot ci", ""},
 		{edit("auth/account/ci", "", `{"kind": "robot"}`, ""), Revocation, "robot ci", "robot remove ci"},
 		{edit("auth/account/ci", "hash", "(hidden)", robot), Revocation, "robot ci", "robot rotate ci"},
-		{edit("auth/account/ci", "hash", "(hidden)", keepsOld), Revocation, "robot ci", "robot rotate ci --keep-old 24h0m0s"},
+		{slowRotation, Revocation, "robot ci", "robot rotate ci --keep-old 24h0m0s"},
+		{edit("auth/account/ci", "hash", "(hidden)", keepsOld), Revocation, "robot ci", "robot rotate ci"},
+		{edit("auth/account/ci", "hash", "(hidden)", ""), Revocation, "account ci", ""},
+		{liftedLater, Revocation, "app@d", "block add app@d --reason r --only-index"},
 		{edit("auth/account/ci", "secrets[0]", "{}", robot), Revocation, "robot ci", "robot revoke-old ci"},
 		{edit("auth/account/bob", "admin", "true", `{"kind": "user"}`), Revocation, "user bob", "user update bob --admin=false"},
 		{edit("account-block/bob", "", "", "{}"), Revocation, "name bob", "user block bob"},
@@ -67,8 +79,8 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 		{edit("auth/policy", "rules[0]", "{}", "{}"), Revocation, "auth/policy", ""},
 		{edit("quota/q", "", "", "{}"), Setting, "quota/q", ""},
 		{enrolment, Setting, "site/s", ""},
-		{image(metadata.ActionDelete, "app", "v"), Revocation, "app:v", "rm app:v"},
-		{image(metadata.ActionPush, "app", "v"), Image, "app:v", "restore b.tar --repo app --tag v --overwrite-tags"},
+		{image(metadata.ActionDelete, "app", "v"), Revocation, "app:v", "rm app:v --yes"},
+		{image(metadata.ActionPush, "app", "v"), Image, "app:v", "restore b.tar --repo app --tag v --overwrite-tags --yes"},
 	} {
 		report := NewReport(List([]metadata.LoggedChange{row.logged}), false, "b.tar")
 		got := report.Changes[0]
@@ -145,7 +157,7 @@ func TestRestoreSelectsOnlyWhatIsLost(t *testing.T) {
 		image(metadata.ActionPush, "app", "v"), image(metadata.ActionMove, "app", "w"), image(metadata.ActionDelete, "app", "x"),
 		image(metadata.ActionPush, "base", ""),
 	})
-	want := []string{"flotilla restore 'a b' --repo app --tag v --tag w", "flotilla restore 'a b' --repo base"}
+	want := []string{"flotilla restore 'a b' --repo app --tag v --tag w --yes", "flotilla restore 'a b' --repo base --dry-run"}
 	if got := NewReport(changes, false, "a b").Restore; !slices.Equal(got, want) {
 		t.Errorf("the commands are %q, want %q", got, want)
 	}

@@ -20,7 +20,7 @@ type Report struct {
 	IsIncomplete bool
 	// Backup is the path of the backup of the node's old metadata, or "" if there is none.
 	Backup string
-	// Restore has the commands that bring the images back. They move no tag that exists.
+	// Restore has the commands that bring the images back. They move no tag that exists, and only preview a whole repository.
 	Restore []string
 }
 
@@ -39,9 +39,9 @@ func NewReport(changes []Change, isIncomplete bool, backup string) Report {
 		}
 		tagsIn[c.Repository] = append(tagsIn[c.Repository], c.Tag)
 		if c.Tag == "" {
-			r.Changes[i].Commands = appendCommand(nil, "restore", backup, "--repo", c.Repository)
+			r.Changes[i].Commands = appendCommand(nil, "restore", backup, "--repo", c.Repository, "--dry-run")
 		} else {
-			r.Changes[i].Commands = appendCommand(nil, "restore", backup, "--repo", c.Repository, "--tag", c.Tag, "--overwrite-tags")
+			r.Changes[i].Commands = appendCommand(nil, "restore", backup, "--repo", c.Repository, "--tag", c.Tag, "--overwrite-tags", "--yes")
 		}
 	}
 
@@ -49,7 +49,7 @@ func NewReport(changes []Change, isIncomplete bool, backup string) Report {
 		r.addRestore(repo, tagsIn[repo])
 	}
 	if isIncomplete {
-		r.Restore = appendCommand(r.Restore, "restore", backup, "--repo", "**")
+		r.Restore = appendCommand(r.Restore, "restore", backup, "--repo", "**", "--dry-run")
 	}
 	return r
 }
@@ -62,18 +62,18 @@ func (r *Report) addRestore(repo string, tags []string) {
 		for _, tag := range chunk {
 			arguments = append(arguments, "--tag", tag)
 		}
-		r.Restore = appendCommand(r.Restore, arguments...)
+		r.Restore = appendCommand(r.Restore, append(arguments, "--yes")...)
 	}
 
 	if len(named) < len(tags) {
-		r.Restore = appendCommand(r.Restore, "restore", r.Backup, "--repo", repo)
+		r.Restore = appendCommand(r.Restore, "restore", r.Backup, "--repo", repo, "--dry-run")
 	}
 }
 
 // Format returns the report as text. Each part begins with an empty line.
 func (r Report) Format() string {
 	headings := map[Kind]string{
-		Revocation: "Revocations. Repeat them in the recovered mesh now:",
+		Revocation: "Revocations. Repeat them in the recovered mesh now, unless a later change there replaces them:",
 		Setting:    "Other settings:",
 		Image:      "Images:",
 	}
@@ -87,11 +87,13 @@ func (r Report) Format() string {
 	}
 
 	if r.IsIncomplete {
-		b.WriteString("\nThe list is incomplete: a part of the log is gone, or was not compared. Further revocations may be lost.\n")
+		b.WriteString("\nThe list is incomplete: a part of the log is gone, or was not compared. Further revocations may be lost.\n" +
+			"Changes in the second of the last contact may be listed, although the recovered mesh has them.\n")
 	}
 	if len(r.Restore) > 0 {
-		b.WriteString("\nAfter the old nodes have rejoined, restore the images. Add --yes, and --overwrite-tags to move existing tags.\n" +
-			"Without --tag, images that were deleted since the recovery return too.\n")
+		b.WriteString("\nAfter the old nodes have rejoined, restore the images. Add --overwrite-tags to move existing tags.\n" +
+			"With --yes in place of --dry-run, images that were deleted since the recovery return too.\n" +
+			"Then repeat the block of each restored index, so that it covers the platforms.\n")
 	}
 	for _, command := range r.Restore {
 		fmt.Fprintf(&b, "    %s\n", command)

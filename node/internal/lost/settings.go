@@ -13,13 +13,14 @@ import (
 
 // settingEdit is what one command does to one setting or site record.
 type settingEdit struct {
-	key     string
-	time    time.Time
-	fields  []string // those that differ, without their parts; none if the setting is added or removed
-	isAdded bool
+	key    string
+	time   time.Time
+	fields []string // those that differ, without their parts; none if the setting is added or removed
+	record record   // the new value, or else the removed one
 
-	isRemoved bool
-	record    record // the new value, or else the removed one
+	isAdded, isRemoved bool
+	// keepsOldUntil is the expiry of the secrets that the edit adds to an account beside its own.
+	keepsOldUntil time.Time
 }
 
 // record has those fields of all stored values that a command needs. None of them is a secret.
@@ -28,15 +29,17 @@ type record struct {
 	Kind    admin.AccountKind `json:"kind"`
 	Admin   bool              `json:"admin"`
 	Groups  []string          `json:"groups"`
-	Secrets []struct {
-		Expires time.Time `json:"expires"`
-	} `json:"secrets"`
+	Secrets []secret          `json:"secrets"`
 
 	// of a blocked image; a blocked name has only Reason
 	Repository string   `json:"repository"`
 	Digest     string   `json:"digest"`
 	Parts      []string `json:"parts"`
 	Reason     string   `json:"reason"`
+}
+
+type secret struct {
+	Expires time.Time `json:"expires"`
 }
 
 // effect is the meaning of a settingEdit.
@@ -104,6 +107,13 @@ func listEdits(l metadata.LoggedChange, diff []admin.AuditChange) (edits []*sett
 			if parts := strings.FieldsFunc(change.Field, func(r rune) bool { return r == '.' || r == '[' }); len(parts) > 0 {
 				e.fields = append(e.fields, parts[0])
 			}
+
+			// The record may have the secrets of a later rotation.
+			var added secret
+			isSecret := strings.HasPrefix(change.Field, "secrets[") && json.Unmarshal([]byte(change.After), &added) == nil
+			if isSecret && added.Expires.After(e.keepsOldUntil) {
+				e.keepsOldUntil = added.Expires
+			}
 		}
 	}
 	return edits
@@ -115,6 +125,8 @@ func newSettingEdit(key string, first admin.AuditChange, value []byte) *settingE
 	e.isRemoved = first.Field == "" && first.After == ""
 	if e.isRemoved {
 		value = []byte(first.Before)
+	} else if e.isAdded && len(value) == 0 { // a later change has removed it
+		value = []byte(first.After)
 	}
 	_ = json.Unmarshal(value, &e.record) // other kinds of settings have other fields
 	return e
@@ -160,14 +172,14 @@ func (e settingEdit) describe() effect {
 	case "auth/team":
 		out.subject = "team " + id
 		out.isRevocation = !e.isAdded
-		removeWith("team", "remove", id)
+		removeWith("team", "remove", id, "--yes")
 	case "bundle-trust":
 		out.isRevocation = !e.isAdded
 		removeWith("bundle", "trust", id, "--remove")
 	case "bundle-key":
 		out.isRevocation = !e.isAdded
 		if out.isRevocation {
-			out.commands = appendCommand(nil, "bundle", "key", "--replace")
+			out.commands = appendCommand(nil, "bundle", "key", "--replace", "--yes")
 		}
 	case admin.TokenKeysSetting:
 		out.subject = "all tokens"
@@ -198,19 +210,16 @@ func (e settingEdit) describeAccount(name string) effect {
 	switch {
 	case e.isRemoved:
 		add("remove")
+	case e.record.Kind == "": // a later change has removed it
+		out.subject = "account " + name
+		return out
 	case e.record.Kind == admin.SSOAccount:
 		if e.hasField("secrets", "generation") && len(secrets) == 0 {
 			add("revoke")
 		}
 		return out
-	case e.hasField("hash") && len(secrets) > 0:
-		latest := e.time
-		for _, s := range secrets {
-			if s.Expires.After(latest) {
-				latest = s.Expires
-			}
-		}
-		add("rotate", "--keep-old", latest.Sub(e.time).Round(time.Minute).String())
+	case e.hasField("hash") && e.keepsOldUntil.After(e.time):
+		add("rotate", "--keep-old", e.keepsOldUntil.Sub(e.time).Round(time.Minute).String())
 	case e.hasField("hash"):
 		add("rotate")
 	case e.hasField("secrets") && len(secrets) == 0:

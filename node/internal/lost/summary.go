@@ -64,7 +64,7 @@ func limitSize(names []string) []string {
 type Catalog struct{ *metadata.Catalog }
 
 // ListChanges is metadata.Catalog.ListChanges with AddNames.
-func (c Catalog) ListChanges(ctx context.Context, since metadata.Position) (metadata.Changes, error) {
+func (c Catalog) ListChanges(ctx context.Context, since metadata.Fork) (metadata.Changes, error) {
 	changes, err := c.Catalog.ListChanges(ctx, since)
 	return AddNames(changes), err
 }

@@ -83,9 +83,9 @@ func (h history) findEnd(epoch metadata.Epoch) (end failover.LogPosition, isKnow
 }
 
 // findFork returns the position in h's log after which other has none of its entries.
-func (h history) findFork(other history) (fork metadata.Position, isKnown bool) {
+func (h history) findFork(other history) (fork metadata.Fork, isKnown bool) {
 	if end, isKnown := other.findEnd(h.Epoch); isKnown {
-		return metadata.Position{Term: end.Term, Index: end.Index}, true
+		return end.Fork(), true
 	}
 
 	// An epoch with more recoveries may have continued h's at an unknown point.
@@ -94,8 +94,9 @@ func (h history) findFork(other history) (fork metadata.Position, isKnown bool) 
 	}
 
 	// The entry after the old log begins the epoch.
-	end := h.Ends[len(h.Ends)-1]
-	return metadata.Position{Term: end.Term, Index: end.Index + 1}, true
+	fork = h.Ends[len(h.Ends)-1].Fork()
+	fork.Index++
+	return fork, true
 }
 
 // fences reports whether the node of h stops that of other when they meet. If neither does, both sides keep running.

@@ -42,7 +42,7 @@ func TestFindFork(t *testing.T) {
 		"a later one, without records":  {newHistory(second, endAt(1, 10)), newHistory(third, endAt(1, 10)), 0},
 		"a later one":                   {newHistory(second, endAt(1, 10)), newHistory(third, endAt(1, 10), endAt(second, 20)), 20},
 	} {
-		if fork, isKnown := row.own.findFork(row.other); fork.Index != row.want || isKnown != (row.want > 0) || isKnown != (fork.Term == 1) {
+		if fork, isKnown := row.own.findFork(row.other); fork.Index != row.want || isKnown != (row.want > 0) || isKnown != (fork.Term == 1 && fork.Time.Unix() == 1000) {
 			t.Errorf("%s: the fork is at %+v (known: %v), want %d", name, fork, isKnown, row.want)
 		}
 	}

@@ -24,7 +24,7 @@ const maxHistorySize = 4 << 20
 type Catalog interface {
 	HasRejoined(id, name string) bool
 	WasRemoved(id string) (bool, error)
-	ListChanges(ctx context.Context, since metadata.Position) (metadata.Changes, error)
+	ListChanges(ctx context.Context, since metadata.Fork) (metadata.Changes, error)
 	RecordLoss(metadata.Loss) error
 }
 

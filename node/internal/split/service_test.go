@@ -48,7 +48,7 @@ func (n *runningNode) HasRejoined(_, name string) bool    { return slices.Contai
 func (n *runningNode) WasRemoved(id string) (bool, error) { return id == "old", nil }
 
 // ListChanges has one change after each of the first 20 entries.
-func (n *runningNode) ListChanges(_ context.Context, since metadata.Position) (metadata.Changes, error) {
+func (n *runningNode) ListChanges(_ context.Context, since metadata.Fork) (metadata.Changes, error) {
 	return metadata.Changes{Images: max(0, 20-int(since.Index))}, n.listErr
 }
 

@@ -79,9 +79,12 @@ func printRejoin(out io.Writer, r rejoinResult) error {
 		fmt.Fprintf(out, "lost       %s that the recovered mesh lacks\n", cli.Pluralize(r.LostCount, "change"))
 	}
 
-	if len(r.Changes) == 0 {
+	if len(r.Changes) == 0 && len(r.Lost) > 0 {
 		for _, name := range r.Lost {
 			fmt.Fprintf(out, "             %s\n", cli.QuoteIfUnprintable(name))
+		}
+		if r.Aside == "" && !r.isRunning {
+			fmt.Fprintln(out, "           an earlier version has made this list; start the node once for the details and the commands")
 		}
 	}
 	if text := r.report.Format(); text != "" {
