@@ -93,7 +93,7 @@ func TestAgeInDoubt(t *testing.T) {
 		one := mustObserve(t, s, newObservation("v", "a"))
 		time.Sleep(minAge - 1)
 		expectOfAge(t, "just before the end", s, one, false)
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		expectOfAge(t, "at the end", s, one, true)
 		expectOfAge(t, "after a restart", m.startNode(), one, true)
 
