@@ -141,6 +141,30 @@
 // The proof does not depend on any head's ledger, because B checks the rules itself. Two heads that
 // do not know of each other, or a head that is wrong, can cause a refused request but never a cycle.
 //
+// # Where the code decides
+//
+//   - What the reader wants: describeRead in package api, which returns an oci.Read.
+//   - Whether a client waits: demandTable.summarize, for readers, other nodes and the mirror's jobs.
+//   - Which of the mirror's jobs this is: findSourceJob in package mirror; only Fetch goes on to the other jobs.
+//   - Which image is pulled: pulls.Recent.FindPulled; the mirror asks it if several images have the blob.
+//   - Whether the read joins the image's queue: joinsQueue.
+//   - Whether the pull is an update, and which layer starts next: plan.Window.IsUpdate and ChooseLayers.
+//   - Whom a node reads from: chooseOrigins and chooseSource in package plan.
+//   - Which zone is read: openInZone and listSources.
+//   - Which node fetches from an upstream: rankFetchers in package mirror.
+//
+// # The log of sources
+//
+// With --log-level debug, a node logs "a download has a source" for each stream from another node, with the sender and
+// one of these reasons. Downloads from an upstream or the bucket have no such line.
+//
+//   - origin: the holder at which the queue starts
+//   - predecessor: the nearest node before this one that has the layer or will get it
+//   - latecomer: at the end of the queue, which had passed this node by
+//   - failed relay: at the end of the queue, because this node has failed to serve the layer
+//   - zone head: chosen by the layer's zone head, because no plan binds the layer, as while a node pulls alone
+//   - search: any other node that has the layer, in this zone or another
+//
 // # Extending it
 //
 // A new source of blobs needs its place in openFromMembers, and in missError, which decides whether a

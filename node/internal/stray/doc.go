@@ -7,5 +7,27 @@
 //	start.go     refuses the start of a clone
 //	clones.go    Clones: finds the clones that have started nevertheless
 //
-// "What takes a node out of service" in docs/design/membership.md has the rules and their limits.
+// "Clones" in docs/design/membership.md has the limits of these rules.
+//
+// # What takes a node out of service
+//
+// These are the ways in which other machines can end a node's service. Its own disk, ports and settings can do so too.
+// The node:
+//
+//   - withdraws as the leader of several voters, only if a stray knows all members of this mesh, and has a different
+//     set of voters, of which a majority of at least two confirms the stray's leader
+//   - withdraws as the only voter, only if a stray meets either of the two conditions in the row above, or a member has
+//     later entries and other voters
+//   - exits as removed; a managed node discards its metadata, only if its log says so; or a peer does, which is a
+//     member or knows all members, and no voter with a leader still lists the node
+//   - is fenced; it sets its metadata aside if it is managed, or has no newer changes after a failover, only if a
+//     member shows a later epoch, and is not known to run in the old one too
+//   - replaces its metadata by an older history, only if most of its voters have accepted that leader's log
+//   - replaces its metadata after a comparison, only if the majority has another hash
+//   - exits as a clone, only if it is starting, or the mesh has not recorded its new address, and its identity answers
+//     elsewhere
+//   - exits because --join refuses it, only if it has always been alone, or no running member accepts its secret
+//   - refuses clients as displaced, only if it is the only member of a new mesh
+//   - is replaced by a managed node of its name, only if it is down, and a quorum removes it
+//   - restarts for --recover or flotilla failover, only if most voters are not running
 package stray
