@@ -117,6 +117,14 @@
 //
 // A pin's links are provisional, and go when nothing requires them; see release.go.
 //
+// # How many tags a sync copies at once
+//
+// A run copies up to 128 tags at once, from any number of repositories. Fewer run at once of those that are expensive:
+//
+//   - tags that lack more than 8 MiB or 16 blobs: 8
+//   - tags with more than 16 manifests, or more than 128 KiB of them: 6
+//   - tags that need a manifest from a registry with a pull limit: 6, with one counted pull at a time
+//
 // # Extending it
 //
 // Background work starts once for each key through work.Tasks, and moves to the next node through tryNodes.

@@ -19,4 +19,11 @@
 //	restore_blobs.go     refuses an archive without blobs if the mesh lacks them too
 //	restore_settings.go  the settings that a restored mesh adopts, and those in which it differs
 //	last.go              the time of the last backup, for the metrics
+//
+// # Speed and memory
+//
+// A node stores up to 256 blobs of a restore at once, in 32 MiB of memory. For a backup it reads up to 128 ahead, in 16
+// MiB. Blobs over 2 MiB are streamed. On a slow link fewer are under way: about as many as it carries in five seconds.
+//
+// make backup-s3 BACKUP_CASES=speed measures the speed, and BACKUP_CASES=memory the memory.
 package backup

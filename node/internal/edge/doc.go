@@ -63,6 +63,20 @@
 //	status_pulls.go        what clients cannot pull, and whether the centre would serve it
 //	status_bundles.go      the same for a mesh without a link, and the report in its inventory
 //
+// # The order of downloads
+//
+// A change of the list brings up to 16 manifests with it. A site that lacks eight or more others asks for them
+// together. It requests each by itself if the centre mirrors the repository, has --audit-pulls or runs 0.10.0, or if a
+// proxy does not pass on that request.
+//
+// Images of a similar size download one after another, with as many blobs under way as the link carries in about two
+// seconds, and at least four. They wait for no image of another size, so a small fix passes large images. Recalls come
+// first. Running downloads share the site's rate.
+//
+// In repositories that are new to a site, deltas often do not pay. After 16 such attempts in a row, the site tries only
+// one layer in every 2 MiB, until a delta pays again. This applies to layers below 256 KiB, and not to a site with a
+// rate or a budget.
+//
 // # Extending it
 //
 // A new limit, like the window or the budget, is a field of sitelist.Settings. Package fleet sets it,

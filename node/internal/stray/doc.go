@@ -16,12 +16,12 @@
 //
 //   - withdraws as the leader of several voters, only if a stray knows all members of this mesh, and has a different
 //     set of voters, of which a majority of at least two confirms the stray's leader
-//   - withdraws as the only voter, only if a stray meets either of the two conditions in the row above, or a member has
-//     later entries and other voters
-//   - exits as removed; a managed node discards its metadata, only if its log says so; or a peer does, which is a
-//     member or knows all members, and no voter with a leader still lists the node
-//   - is fenced; it sets its metadata aside if it is managed, or has no newer changes after a failover, only if a
-//     member shows a later epoch, and is not known to run in the old one too
+//   - withdraws as the only voter, only if a stray meets either of the two conditions in the item above, or a member
+//     has later entries and other voters
+//   - exits as removed, only if its log says so; or a peer does, which is a member or knows all members, and no voter
+//     with a leader still lists the node. A managed node then discards its metadata.
+//   - is fenced, only if a member shows a later epoch, and is not known to run in the old one too. It then sets its
+//     metadata aside if it is managed, or has no newer changes after a failover.
 //   - replaces its metadata by an older history, only if most of its voters have accepted that leader's log
 //   - replaces its metadata after a comparison, only if the majority has another hash
 //   - exits as a clone, only if it is starting, or the mesh has not recorded its new address, and its identity answers
