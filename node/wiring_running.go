@@ -62,15 +62,16 @@ func (n *Node) openMachines() *running.Service {
 			}
 			return found.Holders, err
 		},
-		ReadManifest:   n.readManifestBlob,
-		FindRepository: n.findRepositoryOfManifest,
-		CheckUnblocked: n.blocks.CheckManifest,
-		BlocksRevision: n.blocks.Revision,
-		Capacity:       n.estimateCapacity,
-		Interval:       n.cfg.timing().housekeepingInterval,
-		Day:            n.catalog.LinkAge(),
-		Now:            time.Now,
-		Log:            n.log,
+		ReadManifest:       n.readManifestBlob,
+		FindRepository:     n.findRepositoryOfManifest,
+		ListManifestsUsing: n.listManifestsUsing,
+		CheckUnblocked:     n.blocks.CheckManifest,
+		BlocksRevision:     n.blocks.Revision,
+		Capacity:           n.estimateCapacity,
+		Interval:           n.cfg.timing().housekeepingInterval,
+		Day:                n.catalog.LinkAge(),
+		Now:                time.Now,
+		Log:                n.log,
 	})
 }
 
@@ -82,6 +83,19 @@ func (n *Node) findRepositoryOfManifest(d digest.Digest) (found string) {
 				found = repo
 			}
 			return found == "", nil
+		})
+	})
+	return found
+}
+
+// listManifestsUsing implements running.Config.ListManifestsUsing. After a failed read, it returns those found so far.
+func (n *Node) listManifestsUsing(repo string, blob digest.Digest) (found []digest.Digest) {
+	_ = n.catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.VisitManifestsUsing(blob, func(other string, manifest digest.Digest) (bool, error) {
+			if other == repo {
+				found = append(found, manifest)
+			}
+			return true, nil
 		})
 	})
 	return found

@@ -188,6 +188,7 @@ var actions = map[string]action{
 	"refuses":       {run: (*world).expectBlocked},
 	"import-first":  {run: (*world).importFirstBundle},
 	"distrust":      {run: (*world).distrustKey},
+	"bundle-named":  {run: (*world).carryNamedImage},
 
 	"tag-among":        {run: (*world).setTagAmongOthers},
 	"tag-many":         {run: (*world).setManyTags},

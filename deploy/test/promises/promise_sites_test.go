@@ -192,3 +192,20 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 	w.imported, w.shipHolds = targets, held
 	return err
 }
+
+// carryNamedImage exports a strict bundle for a list with one mirrored tag. The ship must then have the signatures that the
+// upstream has, and not only those that the centre had.
+func (w *world) carryNamedImage(ctx context.Context, s step) error {
+	request := admin.BundleRequest{List: "named", Names: admin.NameList(s.repo + ":" + s.tag)}
+	archive, err := readArchive(w.operator().ExportBundle(ctx, request))
+	if err != nil {
+		return err
+	}
+
+	w.imported = nil
+	if _, err := w.ship.admin.ImportBundle(ctx, bytes.NewReader(archive), admin.ImportOptions{}); err != nil {
+		return err
+	}
+	targets := w.published.selectTargets(selection{repo: s.repo, tag: s.tag})
+	return w.pullTargets(ctx, claimImport, w.ship, targets)
+}

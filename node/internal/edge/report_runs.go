@@ -127,7 +127,7 @@ func (r *runsReporter) findRuns(ctx context.Context) (*sitelist.Runs, sitelist.R
 	r.blocked = len(containers.Blocked)
 
 	hasPods := map[string]bool{}
-	for _, c := range containers.All {
+	for _, c := range slices.Concat(containers.All, containers.Imported) {
 		hasPods[c.Repo] = true
 	}
 	served, err := r.site.readServedTags(func(repo string) bool { return hasPods[repo] })

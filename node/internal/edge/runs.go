@@ -129,7 +129,31 @@ func judgeRuns(containers running.Containers, served map[string][]servedTag) (si
 		cause := sitelist.RunCause{ID: id, Text: verdicts[id].cause, IsImported: verdicts[id].isImported}
 		details.Causes = append(details.Causes, cause)
 	}
+	for _, c := range containers.Imported {
+		for _, tag := range served[c.Repo] {
+			id := sitelist.RunID(tag.digest)
+			if tag.Tag == c.Tag && !slices.Contains(runs.Unknown, id) {
+				details.Causes = markImported(details.Causes, id, c)
+			}
+		}
+	}
 	return runs.Limit(), details.Trim()
+}
+
+// markImported tells the centre of an import that the image's state does not show, as in a Job or a pod that crashes. After a
+// recall, that may still be the blocked image.
+func markImported(causes []sitelist.RunCause, id string, c running.Container) []sitelist.RunCause {
+	i := slices.IndexFunc(causes, func(cause sitelist.RunCause) bool { return cause.ID == id })
+	if i < 0 {
+		return append(causes, sitelist.RunCause{ID: id, Text: explainImport(c), IsImported: true})
+	}
+
+	causes[i].IsImported = true
+	return causes
+}
+
+func explainImport(c running.Container) string {
+	return "the image was imported, not pulled: " + c.Pod + " has no digest that the site knows"
 }
 
 // judgeImages returns the verdicts by sitelist.RunID. An image may have several tags, and the worst of their states counts.
@@ -215,8 +239,7 @@ func judgeContainer(tag servedTag, c running.Container) verdict {
 	case c.State == "":
 		return verdict{state: admin.RunUnknown, cause: "the agent does not say whether " + c.Pod + " is ready; see its log"}
 	case c.Evidence == running.Assumed:
-		cause := "the image was imported, not pulled: " + c.Pod + " has no digest that the site knows"
-		return verdict{state: admin.RunUnknown, cause: cause, isImported: true}
+		return verdict{state: admin.RunUnknown, cause: explainImport(c), isImported: true}
 	case c.Reported.Before(tag.switched):
 		// After a rollback, the image may have been ready before the release that was rolled back.
 		return verdict{state: admin.RunUnknown, cause: "the last report of " + c.Pod + " is from before the release"}

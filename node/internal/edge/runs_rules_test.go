@@ -171,6 +171,37 @@ func TestTheWorstTagOfAnImageGivesItsState(t *testing.T) {
 	}
 }
 
+func TestTheCentreLearnsOfAnImportInAnyState(t *testing.T) {
+	runAtPodSite(t, func(t *testing.T, s *podSite) {
+		image := newImage("1")
+		id := sitelist.RunID(image.Digest)
+		s.place("a", image)
+		s.apply(image.as("a:v"))
+		imported := running.Container{Repo: "a", Tag: "v", Manifests: []digest.Digest{image.Digest}, Evidence: running.Assumed}
+		crashing := imported
+		crashing.State = admin.ContainerUnready
+
+		for name, row := range map[string]struct {
+			all, imported []running.Container
+			want          bool
+		}{
+			"a Job":                      {nil, []running.Container{imported}, true},
+			"a pod that crashes":         {[]running.Container{crashing}, []running.Container{crashing}, true},
+			"a pod that is being pulled": {[]running.Container{crashing}, nil, false},
+			// The centre would take the mark to mean that the agent tells the states.
+			"an agent without states": {[]running.Container{imported}, []running.Container{imported}, false},
+		} {
+			s.containers = running.Containers{All: row.all, Imported: row.imported}
+
+			_, details := s.reporter.findRuns(t.Context())
+
+			if cause := details.FindCause(id); len(details.Causes) != 1 || cause.Text == "" || cause.IsImported != row.want {
+				t.Errorf("for %s, the causes are %+v, want one that is imported: %t", name, details.Causes, row.want)
+			}
+		}
+	})
+}
+
 func TestContainersAreReadAgainAtEachChangeAndOftenAfterIt(t *testing.T) {
 	runAtPodSite(t, func(t *testing.T, s *podSite) {
 		s.containers.Blocked = []digest.Digest{digestOf("bad")}

@@ -1,6 +1,7 @@
 package running
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -26,8 +27,10 @@ type Container struct {
 // Containers is a snapshot of the containers on all machines.
 type Containers struct {
 	// All omits silent machines, and the containers that are known not to be meant to stay ready.
-	All     []Container
-	Silence string // names the silent machines; empty if there is none
+	All []Container
+	// Imported has the containers, also of Jobs, that run an image which the mesh cannot identify.
+	Imported []Container
+	Silence  string // names the silent machines; empty if there is none
 	// AwaitsAgents says that this node has started, and its machines have yet to tell what they run.
 	AwaitsAgents bool
 	// Blocked has the blocked manifest of each image that counts for sitelist.RunningSummary.Blocked, and BlockedPods, sorted,
@@ -54,14 +57,22 @@ func (s *Service) ListContainers(ctx context.Context) (containers Containers, ha
 		// An agent's own pod has a state, so only an older agent that cannot list the pods tells none.
 		tellsStates := slices.ContainsFunc(r.images, func(one reportedImage) bool { return one.State != "" })
 		for _, one := range r.images {
-			if one.Refusal != "" || one.hasEnded() || (tellsStates && one.State == "") {
+			if one.Refusal != "" || one.hasEnded() {
 				continue
 			}
 			found := resolver.resolve(ctx, one)
-			containers.All = append(containers.All, Container{
+			c := Container{
 				Repo: one.Repo, Tag: one.Tag, Manifests: found.manifests, Evidence: found.evidence,
 				State: one.State, Pod: one.describePod(r.Name), Reported: r.received,
-			})
+			}
+			if !tellsStates || one.State != "" {
+				containers.All = append(containers.All, c)
+			}
+
+			// Without a digest, the image may not have been pulled yet.
+			if found.evidence == Assumed && cmp.Or(one.Digest, one.AliasDigest) != "" {
+				containers.Imported = append(containers.Imported, c)
+			}
 		}
 	}
 

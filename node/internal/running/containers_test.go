@@ -147,6 +147,7 @@ func TestWhichContainersAMachineHas(t *testing.T) {
 
 				got, hasAgents := f.ListContainers(t.Context())
 
+				got.Imported = nil // see TestAnImportIsKnownInAnyStateUntilItsPodEnds
 				if want := (Containers{All: row.want}); !reflect.DeepEqual(got, want) || !hasAgents {
 					t.Errorf("the containers are %+v, with agents: %t; want %+v", got, hasAgents, want)
 				}

@@ -153,6 +153,14 @@ func (r resolver) findBlocked(ctx context.Context, one reportedImage) digest.Dig
 	if found.evidence == Assumed { // a block needs no stored manifest
 		candidates = slices.Concat([]digest.Digest{cmp.Or(one.Digest, one.AliasDigest)}, candidates)
 	}
+
+	// The tag has moved on, and what the pod has pulled may be another manifest with the same configuration.
+	if found.evidence == ByRuntime {
+		for _, config := range found.configs {
+			candidates = slices.Concat(candidates, s.cfg.ListManifestsUsing(one.Repo, config))
+		}
+	}
+
 	for _, d := range candidates {
 		if oci.IsBlocked(s.cfg.CheckUnblocked(one.Repo, d)) {
 			return d

@@ -111,6 +111,14 @@ func newBuildFixture(t *testing.T, blocked string) (*fixture, buildCatalog) {
 		}
 		return ""
 	}
+	f.cfg.ListManifestsUsing = func(repo string, blob digest.Digest) (found []digest.Digest) {
+		for id, m := range c.stored {
+			if id.Repository == repo && strings.Contains(string(m.Body), blob.String()) {
+				found = append(found, id.Digest)
+			}
+		}
+		return found
+	}
 	f.cfg.CheckUnblocked = func(_ string, d digest.Digest) error {
 		if d == c.digestOf(blocked) {
 			return oci.NewBlockedError(d, "CVE")
@@ -196,14 +204,16 @@ func TestABlockFindsTheImageUnderAnyName(t *testing.T) {
 		reference, imageID, blocked string
 		isBlocked                   bool
 	}{
-		"its index, under another repository": {":1", "web:1", "worker:1", true},
-		"its platform, after a rollback":      {":2", "web:1", "image 1", true},
-		"the tag of an import":                {":1", "made up", "worker:1", true},
-		"a 32-bit platform":                   {":32-bit", "worker:32-bit", "image 1", true},
-		"only the other service's index":      {":1", "web:1", "web:1", false},
-		"only the index of a recalled build":  {":1", "worker:rebuilt", "worker:rebuilt", false},
-		"another image":                       {":1", "web:1", "image 2", false},
-		"another platform":                    {":1", "web:1", "s390x", false},
+		"its index, under another repository":  {":1", "web:1", "worker:1", true},
+		"its platform, after a rollback":       {":2", "web:1", "image 1", true},
+		"that, by its configuration":           {":2", "web:1", "image 1 annotated", true},
+		"only a manifest that was rolled back": {":1", "web:1", "image 1 annotated", false},
+		"the tag of an import":                 {":1", "made up", "worker:1", true},
+		"a 32-bit platform":                    {":32-bit", "worker:32-bit", "image 1", true},
+		"only the other service's index":       {":1", "web:1", "web:1", false},
+		"only the index of a recalled build":   {":1", "worker:rebuilt", "worker:rebuilt", false},
+		"another image":                        {":1", "web:1", "image 2", false},
+		"another platform":                     {":1", "web:1", "s390x", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
@@ -213,6 +223,34 @@ func TestABlockFindsTheImageUnderAnyName(t *testing.T) {
 
 				if got := list.Summary; got.Images != 1 || (got.Blocked == 1) != row.isBlocked || got.Blocked+got.Held != 1 {
 					t.Errorf("the images are %+v, want one that is blocked: %t, or else stored", list.Images, row.isBlocked)
+				}
+			})
+		})
+	}
+}
+
+func TestAnImportIsKnownInAnyStateUntilItsPodEnds(t *testing.T) {
+	for name, row := range map[string]struct {
+		imageID, state, phase string
+		want                  int
+	}{
+		"it crashes":           {"made up", admin.ContainerUnready, "", 1},
+		"a Job":                {"web:made up", "", "", 1},
+		"a Job that has ended": {"made up", "", admin.PodEnded, 0},
+		"it is being pulled":   {"", admin.ContainerUnready, "", 0},
+		"it was pulled":        {"worker:1", admin.ContainerUnready, "", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				f, c := newBuildFixture(t, "")
+				pod := c.newPod(":1", row.imageID)
+				pod.State = row.state
+				pod.Phase = row.phase
+
+				f.reportPods("m", 1, pod, c.newPod(":2", "worker:2"))
+
+				if containers, _ := f.ListContainers(t.Context()); len(containers.Imported) != row.want {
+					t.Errorf("the imports are %+v, want %d", containers.Imported, row.want)
 				}
 			})
 		})

@@ -51,6 +51,8 @@ type Config struct {
 	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// FindRepository returns any repository that has a manifest, or "".
 	FindRepository func(d digest.Digest) string
+	// ListManifestsUsing returns the manifests of a repository that reference a blob.
+	ListManifestsUsing func(repo string, blob digest.Digest) []digest.Digest
 	// CheckUnblocked returns an error for a manifest that is blocked.
 	CheckUnblocked func(repo string, d digest.Digest) error
 	// BlocksRevision changes when a block is added.
