@@ -35,7 +35,7 @@ type Runs struct {
 // RunDetails names the machines and pods behind a site's Runs, for people. It is zero while all is in order.
 type RunDetails struct {
 	Silence     string     `json:"silence,omitempty"`     // why the Runs are partial
-	Causes      []RunCause `json:"causes,omitempty"`      // of the first few images that are unready or unknown
+	Causes      []RunCause `json:"causes,omitempty"`      // of the first few images that are unready, unknown or imported
 	BlockedPods []string   `json:"blockedPods,omitempty"` // the first few, such as "pod shop/till-1 on n1"
 	// AwaitsAgents says that the site has restarted, and has yet to hear from its machines. The blocked images of its earlier
 	// reports may still run.
@@ -46,7 +46,7 @@ type RunDetails struct {
 type RunCause struct {
 	ID         string `json:"id"` // see RunID
 	Text       string `json:"text"`
-	IsImported bool   `json:"imported,omitempty"` // the image is unknown only because a machine has imported it
+	IsImported bool   `json:"imported,omitempty"` // a machine has imported it; if it is unknown, then only for that
 }
 
 // Trim returns the details within their limits, with each text as one short line.
