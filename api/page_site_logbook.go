@@ -14,5 +14,5 @@ func layOutLogbook(ctx context.Context, logbooks Logbooks, site admin.SiteDetail
 	if err != nil {
 		return web.Logbook{Problem: toClientError(err).Message}
 	}
-	return web.NewLogbook(log, site.Settings.Budget, time.Now())
+	return web.NewLogbook(log, site.Settings, time.Now())
 }

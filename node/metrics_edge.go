@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 )
 
 // bundleStatusTimeout keeps the check of an incomplete import from failing a whole scrape.
@@ -37,6 +38,7 @@ func (n *Node) collectEdgeMetrics(out scrape) {
 	}
 	out.gauge("edge_budget_bytes", "This site's daily budget, or 0 without one.", float64(dailyBudget))
 	out.gauge("edge_link_unmetered", "1 while this site's link counts as unmetered, and otherwise 0.", boolToFloat(s.Link.Unmetered))
+	out.gauge("edge_deferred", "1 while this site waits for an unmetered link or for the next month's budget, and otherwise 0.", boolToFloat(fleet.IsDeferred(s.Report, s.Settings)))
 	out.gauge("edge_leaving_tags", "Tags that this site still serves although its list has dropped them, as in their grace period.", float64(s.Report.LeavingCount))
 	out.gauge("edge_dropped_images", "Images older than the previous one of their tag, which this site deletes after a week or for room.", float64(s.DroppedImages))
 	out.gauge("edge_clock_ahead_seconds", "How far this node's clock is ahead of the centre's; 0 within 20 seconds.", s.ClockAhead.Seconds())

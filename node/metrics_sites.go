@@ -12,6 +12,7 @@ func (n *Node) collectFleetMetrics(out scrape) {
 	for _, state := range admin.SiteStates() {
 		out.gauge("sites", "Sites that follow this mesh, by state. Every node counts all sites; what only other nodes have heard arrives some minutes later.", float64(counts[state]), label{"state", state})
 	}
+	out.gauge("sites_deferred", "Waiting sites that wait for an unmetered link or for the next month's budget. Every node counts all sites.", float64(n.fleet.CountDeferred()))
 	for _, pause := range []string{admin.PauseRequested, admin.PauseConfirmed, admin.PauseUnsupported} {
 		out.gauge("sites_paused", "Sites that were told to pause, by whether they obey. Every node counts all sites.", float64(pauses[pause]), label{"pause", pause})
 	}

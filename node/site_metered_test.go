@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +42,71 @@ func (h *headOffice) expectNotAsked(images ...image) {
 	}
 }
 
+// expectDeferred waits until the centre and the shop export the value that silences their alerts if it is 1.
+func (h *headOffice) expectDeferred(shop *cluster, want int) {
+	h.t.Helper()
+	for name, c := range map[string]*cluster{"flotilla_sites_deferred": h.cluster, "flotilla_edge_deferred": shop} {
+		c.await(name, func() error {
+			for i := range c.nodes {
+				metrics := c.do(i, http.StatusOK, http.MethodGet, "/metrics", nil, "Authorization", "Bearer "+c.token(time.Now())).body
+				if strings.Contains(string(metrics), fmt.Sprintf("\n%s %d\n", name, want)) {
+					return nil
+				}
+			}
+			return fmt.Errorf("it is not %d", want)
+		})
+	}
+}
+
+func TestUsageAndBudgetSplitTheBytesOfAllNodesAtALease(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const atSea, inPort = 100_000, 500_000
+		h := newSmallHeadOffice(t, withProductionTiming)
+		h.pinWithWait("pos/model", time.Hour, false)
+		model := newImage(inPort)
+		h.publish("pos/model", "stable", model)
+		shop := h.newShop(2, withProductionTiming)
+		h.awaitShop(admin.SiteWaiting, sitelist.ReasonMetered, model)
+		time.Sleep(10 * time.Second) // the poller reads the other node's counters for the first time
+
+		poller := slices.IndexFunc(shop.nodes, func(n *Node) bool {
+			_, isPoller := n.site.LocalStatus()
+			return isPoller
+		})
+		pullAtEachNode := func(size int) {
+			for i := range shop.nodes {
+				img := newImage(size)
+				h.publish("pos/tools", img.digest.Encoded(), img)
+				shop.pull(i, "pos/tools", img.digest.Encoded(), img)
+			}
+		}
+		pullAtEachNode(atSea)
+		shop.setLink(poller, time.Hour)
+		h.awaitShop(admin.SiteComplete, "", model)
+		pullAtEachNode(inPort)
+		shop.setLink(poller, 0)
+		time.Sleep(10 * time.Second)
+
+		if err := h.carryInventory(shop); err != nil {
+			t.Fatal(err)
+		}
+		log, err := h.webhookClient(0).SiteLog(t.Context(), "shop-1")
+		if err != nil || len(log.Days) != 1 {
+			t.Fatalf("the logbook is %+v, %v", log, err)
+		}
+		for name, row := range map[string]struct{ got, least int64 }{
+			"metered":   {log.Days[0].Metered.Bytes, 2 * atSea},
+			"unmetered": {log.Days[0].Unmetered.Bytes, 3 * inPort},
+			"budgeted":  {shop.awaitEdgeState(poller, admin.EdgeComplete).Report.BytesToday, 2 * atSea},
+		} {
+			if row.got < row.least || row.got >= row.least+atSea {
+				t.Errorf("%d bytes are %s, want a little more than %d", row.got, name, row.least)
+			}
+		}
+	})
+}
+
 func TestImagesWaitForAnUnmeteredLink(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -59,6 +125,7 @@ func TestImagesWaitForAnUnmeteredLink(t *testing.T) {
 
 		t.Log("at sea, only the images of pins without a wait cross, and the group stays whole")
 		h.awaitShop(admin.SiteWaiting, sitelist.ReasonMetered, model)
+		h.expectDeferred(shop, 1)
 		h.expectNotAsked(model, weights, signature)
 		h.expectLocalPull(shop, "pos/web", "stable", fix)
 		h.expectLocalPull(shop, "pos/ml/shared", shared.digest.String(), shared)

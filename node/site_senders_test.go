@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -172,6 +173,37 @@ func TestASmallFixPassesADownloadThatExceedsTheBudget(t *testing.T) {
 		if used := shop.awaitEdgeState(0, admin.EdgeWaiting).Report.BytesToday; used < budget*9/10 || used > budget {
 			t.Errorf("the site has used %d bytes, want nine tenths of %d", used, budget)
 		}
+		h.expectDeferred(shop, 0)
+	})
+}
+
+func TestASmallDeltaOfALargeLayerPassesInTheLastTenthOfTheBudget(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) { // the rate makes it last minutes
+		const budget = 4 << 20
+		h := newSmallHeadOffice(t)
+		old, fix := newUpgrade(1<<20, 2000)
+		h.publish("pos/web", "stable", old)
+		h.administer(http.MethodPost, "site-pins", pinOfStable)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", old)
+		h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"monthlyBudget":%d,"rate":%d}`, budget, 32<<10))
+
+		// The second model uses up its trial.
+		for _, repo := range []string{"pos/model", "pos/second"} {
+			h.publish(repo, "stable", newImage(budget))
+			time.Sleep(2 * time.Minute)
+			shop.awaitIncomplete(repo, sitelist.ReasonBudget)
+		}
+		h.publish("pos/web", "stable", fix)
+		shop.await("the fix", func() error { return shop.tagged("pos/web", "stable", fix.digest) })
+
+		time.Sleep(time.Minute)
+		shop.awaitIncomplete("pos/second", sitelist.ReasonBudget)
+		if used := shop.awaitEdgeState(0, admin.EdgeWaiting).Report.BytesThisMonth; used > budget*95/100 {
+			t.Errorf("the site has used %d bytes of %d, want a twentieth to be left", used, budget)
+		}
+		h.expectDeferred(shop, 1)
 	})
 }
 
@@ -204,6 +236,19 @@ func TestAPulledManifestDoesNotMakeAPinnedImageServed(t *testing.T) {
 				t.Errorf("the site reports that it serves %s for %s, of which it has no layer", served, repo)
 			}
 		}
+		reported := time.Now().Add(2 * time.Second)
+		h.await("the logbook", func() error {
+			if err := h.carryInventory(shop); err != nil {
+				return err
+			}
+			query := admin.ImageAtTimeQuery{Repository: "pos/early", Reference: "stable", Time: reported}
+			query.Site = "shop-1"
+			found, err := h.webhookClient(0).WhereAtTime(t.Context(), query)
+			if err == nil && found.Sites[0].Served != admin.LogbookNo {
+				return fmt.Errorf("an image without layers has %+v", found.Sites[0])
+			}
+			return err
+		})
 		shop.pull(0, "pos/late", "stable", late)
 	})
 }

@@ -1,10 +1,12 @@
 package web
 
 import (
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 const (
@@ -33,7 +35,8 @@ type TrafficChart struct {
 	First, Last string // dates
 	Bars        []TrafficBar
 	Sum, Peak   int64
-	Budget      int64 // of a day; 0 if there is none
+	IsMonthly   bool  // each bar has the bytes since the monthly budget was renewed
+	Budget      int64 // of a day, unless IsMonthly; 0 if there is none
 	BudgetY     int
 	DaysOver    int
 }
@@ -47,8 +50,8 @@ type TrafficBar struct {
 	IsOver       bool
 }
 
-// NewLogbook lays out the last chartDays of log. budget is that of a day, or 0.
-func NewLogbook(log admin.SiteLog, budget int64, now time.Time) Logbook {
+// NewLogbook lays out the last chartDays of log.
+func NewLogbook(log admin.SiteLog, limits sitelist.Settings, now time.Time) Logbook {
 	view := Logbook{LogbookSite: log.LogbookSite}
 	releases := slices.DeleteFunc(slices.Clone(log.Entries), func(e admin.LogbookEntry) bool { return e.Subject != admin.LogbookTags })
 	view.Entries = releases[:min(len(releases), maxLogbookEntries)]
@@ -66,7 +69,11 @@ func NewLogbook(log admin.SiteLog, budget int64, now time.Time) Logbook {
 		last = last.AddDate(0, 0, 1)
 	}
 
-	chart := layOutTraffic("Metered", metered, budget, last)
+	dailyBudget := limits.Budget
+	if limits.MonthlyBudget > 0 { // Budget is then only the share of a site of version 0.10.0
+		dailyBudget = 0
+	}
+	chart := layOutTraffic("Metered", metered, dailyBudget, last)
 	for _, bar := range chart.Bars {
 		if bar.IsUnknown {
 			view.UnknownDays++
@@ -75,10 +82,28 @@ func NewLogbook(log admin.SiteLog, budget int64, now time.Time) Logbook {
 	if view.UnknownDays < chartDays {
 		view.Charts = append(view.Charts, chart)
 	}
+	if view.UnknownDays < chartDays && limits.MonthlyBudget > 0 {
+		chart := layOutTraffic("Accumulated metered", accumulateByMonth(metered, limits), limits.MonthlyBudget, last)
+		chart.IsMonthly = true
+		view.Charts = append(view.Charts, chart)
+	}
 	if chart := layOutTraffic("Unmetered", unmetered, 0, last); chart.Sum > 0 {
 		view.Charts = append(view.Charts, chart)
 	}
 	return view
+}
+
+// accumulateByMonth returns, for each date, the bytes since the monthly budget was last renewed.
+func accumulateByMonth(bytesByDate map[string]int64, limits sitelist.Settings) map[string]int64 {
+	accumulated := map[string]int64{}
+	byMonth := map[string]int64{}
+	for _, date := range slices.Sorted(maps.Keys(bytesByDate)) {
+		day, _ := time.Parse(time.DateOnly, date) // the centre has formatted it
+		first, _ := limits.BudgetPeriod(day)
+		byMonth[first] += bytesByDate[date]
+		accumulated[date] = byMonth[first]
+	}
+	return accumulated
 }
 
 func layOutTraffic(link string, bytesByDate map[string]int64, budget int64, last time.Time) TrafficChart {

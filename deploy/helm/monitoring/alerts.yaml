@@ -465,8 +465,9 @@ groups:
       - alert: FlotillaSitesBehind
         expr: |
           sum by (job) (max by (job, state) (flotilla_sites{state=~"copying|waiting|unknown"}))
+            - (max by (job) (flotilla_sites_deferred) or 0 * max by (job) (flotilla_sites))
             > 0.01 * sum by (job) (max by (job, state) (flotilla_sites{state!="pending"}))
-        for: 26h # longer than the wait for a window or a budget
+        for: 26h # longer than the wait for a window or a daily budget
         labels: {severity: warning}
         annotations:
           summary: 'Sites have been out of sync for more than a day. {{ $value }} are missing desired images now.'
@@ -531,7 +532,10 @@ groups:
           remedy: Follow the reason in "flotilla edge status". For an hour, the site has been held, failing, disconnected, revoked or enrolling.
           manual: docs/guides/edge/edge-site.md#status-and-metrics
       - alert: FlotillaEdgeBehind
-        expr: max by (job) (flotilla_edge_incomplete_tags) > 0 unless max by (job) (flotilla_edge_state{state="staged"}) == 1
+        expr: |
+          max by (job) (flotilla_edge_incomplete_tags) > 0
+            unless max by (job) (flotilla_edge_state{state="staged"}) == 1
+            unless max by (job) (flotilla_edge_deferred) == 1
         for: 26h
         labels: {severity: warning}
         annotations:

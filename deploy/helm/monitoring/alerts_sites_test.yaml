@@ -68,6 +68,20 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"Flotilla(Sites|Edge).*"})
         eval_time: 22h
         exp_samples: []
+  - name: ships that wait for a port, and in another fleet one more that waits for something else
+    interval: 4m
+    input_series:
+      - {series: 'flotilla_sites{job="told", instance="a", state="waiting"}', values: '5x410'}
+      - {series: 'flotilla_sites_deferred{job="told", instance="a"}', values: '5x410'}
+      - {series: 'flotilla_sites{job="late", instance="a", state="waiting"}', values: '6x410'}
+      - {series: 'flotilla_sites_deferred{job="late", instance="a"}', values: '5x410'}
+      - {series: 'flotilla_edge_incomplete_tags{job="ship", instance="a"}', values: '2x410'}
+      - {series: 'flotilla_edge_deferred{job="ship", instance="a"}', values: '1x410'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~"Flotilla(Sites|Edge).*"})
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="FlotillaSitesBehind", job="late"}', value: 1}
   - name: a site that is staged for days
     interval: 4m
     input_series:

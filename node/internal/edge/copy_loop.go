@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -83,6 +84,9 @@ type copyLoop struct {
 	waits      *linkWaits   // of the running or the last pass
 	done       chan error   // receives the result of the running pass
 
+	reserve atomic.Pointer[budgetReserve] // of the running or the last pass; may be nil
+	tried   map[digest.Digest]bool        // the blobs that have had their trial in this reserve
+
 	retries         retryDelays
 	due             time.Time // of the next pass
 	seenRevision    uint64    // of the ledger after the last pass; an import changes it
@@ -95,7 +99,7 @@ type copyLoop struct {
 // runCopies runs a pass whenever the list or the conditions change, and retries failed passes.
 func (f *follower) runCopies(ctx context.Context) {
 	ctx = metadata.WithActor(ctx, actor)
-	c := &copyLoop{follower: f, done: make(chan error, 1)}
+	c := &copyLoop{follower: f, done: make(chan error, 1), tried: map[digest.Digest]bool{}}
 	defer f.cfg.KeepPartials(nil)
 	defer c.closeCopier()
 	defer c.interruptPass()
@@ -184,7 +188,7 @@ func (f *follower) checkMayCopy() error {
 	case !hasContact:
 		return errNoContact
 	case f.isUnmetered():
-		f.usedToday() // bytes that it observed only after the lease would count against the budget
+		f.usedToday() // so that the meter learns of the lease before its first bytes
 		return nil
 	}
 	return schedule.checkOpen(f.clock.now(), f.usedOfBudget())
@@ -242,7 +246,7 @@ func (f *follower) usedBeforeToday() int64 {
 func (f *follower) usedToday() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock() // keeps concurrent readings of the counter in order
-	f.usage.observe(f.cfg.NodeID, f.receivedHere(), f.isUnmetered())
+	f.observeOwnBytes()
 	if f.schedule.location == nil {
 		return 0
 	}
@@ -291,7 +295,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	if !isRetry {
 		c.retries = retryDelays{}
 	}
-	if !c.conditions.hasSameLimits(next) {
+	if !c.conditions.hasSameLimits(next) || c.reserve.Load().listTrial() != nil { // no trial outlasts its pass
 		c.closeCopier()
 		c.saveUsage(ctx)
 	}
@@ -311,7 +315,12 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	from.waits = c.waits
 	if next.bulkBlockedBy != nil && from.blockedBy == nil {
 		from.reserve = newBudgetReserve(c.budgetLeft(), c.measurePartials(), next.bulkBlockedBy)
+		from.reserve.tried = maps.Clone(c.tried)
+		from.reserve.budget = c.readSchedule().PeriodBudget()
+	} else {
+		clear(c.tried)
 	}
+	c.reserve.Store(from.reserve)
 	p, err := c.cfg.Applier.newPass(ctx, ApplyOptions{}, from)
 	c.mu.Lock()
 	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
@@ -369,6 +378,8 @@ func (c *copyLoop) openCopier(under conditions) (err error) {
 			return nil
 		case err == nil && under.bulkBlockedBy == nil: // the next pass continues the downloads that fit
 			return c.checkMayCopyBulk()
+		case err == nil:
+			return c.reserve.Load().checkTrial(c.budgetLeft)
 		}
 		return err
 	}
@@ -432,9 +443,10 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 	c.outcomeErr = err
 	c.outcomeHash = hash
 	c.mu.Unlock()
+	isTrialOver := c.finishTrial(outcome)
 	delay := recheckInterval
 	switch {
-	case isRoomMade:
+	case isRoomMade, isTrialOver:
 		delay = 0
 	case err != nil, hasReason(outcome, sitelist.ReasonError) && c.conditions.mayAskCentre():
 		delay = c.retries.next(maxRetryDelay)

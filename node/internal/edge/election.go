@@ -50,8 +50,8 @@ func (s *Site) ServePeer(w http.ResponseWriter, r *http.Request) {
 	f := s.follower
 	s.mu.Unlock()
 	state.IsCutOff = f != nil && f.isCutOff()
+	state.Pulled = s.countPulled() // it samples the sockets for Received too
 	state.Received = s.cfg.Mirror.ReceivedFromCentre()
-	state.Pulled = s.countPulled()
 	if status, isPoller := s.LocalStatus(); isPoller {
 		state.Status = &status
 	}
@@ -90,6 +90,7 @@ func (s *Site) Run(ctx context.Context) {
 	defer func() { stop() }()
 	peers := map[string]peerState{}
 	var probes probeSchedule
+	isUnmetered := s.isUnmetered() // when peers was fetched
 	via := route{flags: address{s.cfg.URL, string(s.cfg.CA)}}
 	for lastWritable, delay := (time.Time{}), time.Duration(0); sleep(ctx, delay, s.wakeElection); {
 		check, cancel := context.WithTimeout(ctx, peerTimeout)
@@ -103,6 +104,8 @@ func (s *Site) Run(ctx context.Context) {
 		s.mu.Lock()
 		s.canPoll = canPoll
 		s.mu.Unlock()
+		wasUnmetered := isUnmetered
+		isUnmetered = s.isUnmetered()
 		maps.Copy(peers, s.fetchPeerStates(ctx)) // a live member that does not answer keeps its last state
 		alive := s.cfg.Alive()
 		maps.DeleteFunc(peers, func(id string, _ peerState) bool { return !slices.Contains(alive, id) })
@@ -120,10 +123,7 @@ func (s *Site) Run(ctx context.Context) {
 			stop = func() {}
 		}
 		if f != nil {
-			f.peerPulls.observe(peers)
-			for id, state := range peers {
-				f.usage.observe(id, state.Received, s.isUnmetered())
-			}
+			f.observePeerBytes(peers, wasUnmetered)
 		}
 		delay = s.scale(electionInterval)
 		if lastWritable.IsZero() {

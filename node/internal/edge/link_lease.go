@@ -134,6 +134,13 @@ func (s *Site) SetLink(ctx context.Context, actor string, change admin.EdgeLinkC
 		}
 		return leaseTable().Delete(p, leaseID)
 	})
+
+	s.mu.Lock()
+	f := s.follower
+	s.mu.Unlock()
+	if f != nil {
+		f.usedToday() // so that the next byte counts for the new kind of link
+	}
 	return s.describeLink(), isRepeated, err
 }
 

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/lock"
@@ -56,10 +58,9 @@ type recording struct {
 
 	served      logbook.View
 	servedBasis servedBasis
+	hollow      []digest.Digest // as of served; see listHollowImages
 	ran         logbook.View
 	ranAt       time.Time
-
-	counted logbook.Traffic // this node's counters at the last look
 }
 
 // KeepLogbook records the site's logbook until ctx ends, whenever this node is the poller. Without a link, the leader does.
@@ -114,11 +115,7 @@ func (s *Site) beginRecording(f *follower) *recording {
 		return nil
 	}
 
-	r := &recording{Site: s, follower: f, keeper: keeper, began: time.Now()}
-	if f != nil {
-		r.counted = f.trafficBefore
-	}
-	return r
+	return &recording{Site: s, follower: f, keeper: keeper, began: time.Now()}
 }
 
 // endRecording stores what this node has recorded, if anything. The caller holds s.logbook.mu.
@@ -147,8 +144,7 @@ func (r *recording) look(ctx context.Context) (isSaveDue bool) {
 		look.Clock = logbook.SiteClock
 	} else {
 		look.Time = look.Time.In(r.follower.findTimeZone())
-		look.Traffic = r.takeTraffic()
-		look.IsUnmetered = r.isUnmetered()
+		look.Metered, look.Unmetered = r.follower.takeTraffic()
 	}
 
 	isSaveDue = r.keeper.Add(look)
@@ -195,23 +191,6 @@ func (s *Site) readMirrorTraffic() logbook.Traffic {
 	return logbook.Traffic{Pins: traffic.Pins, Pulls: traffic.Pulls, Repos: traffic.NewLayerBytes}
 }
 
-// takeTraffic returns the bytes of all nodes since the last call.
-func (r *recording) takeTraffic() logbook.Traffic {
-	connections := r.follower.centre.connections
-	now := r.readMirrorTraffic()
-	now.Pins += connections.lentBytes.Sample()
-	now.Polls = connections.bytes.Sample()
-
-	added := logbook.Traffic{
-		Pins:  now.Pins - r.counted.Pins,
-		Pulls: now.Pulls - r.counted.Pulls + r.follower.peerPulls.untaken.Swap(0),
-		Polls: now.Polls - r.counted.Polls,
-		Repos: now.Repos,
-	}
-	r.counted = now
-	return added
-}
-
 // countPulled returns peerState.Pulled.
 func (s *Site) countPulled() *int64 {
 	if s.cfg.Logbook.CountPulled == nil {
@@ -223,10 +202,10 @@ func (s *Site) countPulled() *int64 {
 // peerPulls adds up what the other nodes download for their clients.
 type peerPulls struct {
 	counters map[string]int64 // the last reading, by node ID; only observe uses it
-	untaken  atomic.Int64
 }
 
-func (p *peerPulls) observe(peers map[string]peerState) {
+// observe returns the bytes since its last call.
+func (p *peerPulls) observe(peers map[string]peerState) (added int64) {
 	if p.counters == nil {
 		p.counters = map[string]int64{}
 	}
@@ -236,12 +215,13 @@ func (p *peerPulls) observe(peers map[string]peerState) {
 		case !isKnown: // an earlier poller has counted those
 		case state.Status != nil: // a second poller counts its own
 		case counter < last: // the node has restarted
-			p.untaken.Add(counter)
+			added += counter
 		default:
-			p.untaken.Add(counter - last)
+			added += counter - last
 		}
 		p.counters[id] = counter
 	}
+	return added
 }
 
 // readLogbookMark returns sitelist.Report.Logbook.

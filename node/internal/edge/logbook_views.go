@@ -2,6 +2,9 @@ package edge
 
 import (
 	"context"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -18,19 +21,37 @@ type servedBasis struct{ history, settings uint64 }
 func (r *recording) refreshServed(ctx context.Context) {
 	_, newest, err := r.cfg.Logbook.Catalog.HistoryAfter(0, 0)
 	basis := servedBasis{newest, r.cfg.Settings.Version()}
-	if err == nil && r.served.IsKnown && basis == r.servedBasis {
+	hollow := r.listHollowImages()
+	if err == nil && r.served.IsKnown && basis == r.servedBasis && slices.Equal(hollow, r.hollow) {
 		return
 	}
 
 	r.servedBasis = basis
+	r.hollow = hollow
 	r.served = logbook.View{}
-	if facts, listErr := r.listServedFacts(ctx); err == nil && listErr == nil {
+	if facts, listErr := r.listServedFacts(ctx, hollow); err == nil && listErr == nil {
 		r.served = logbook.NewView(facts, false)
 	}
 }
 
+// listHollowImages returns the images under tags of which the last pass has found a part missing.
+func (r *recording) listHollowImages() (hollow []digest.Digest) {
+	if r.follower == nil {
+		return nil
+	}
+
+	r.follower.mu.Lock()
+	defer r.follower.mu.Unlock()
+	for _, tag := range r.follower.outcome.Incomplete {
+		if tag.hollow != "" {
+			hollow = append(hollow, tag.hollow)
+		}
+	}
+	return hollow
+}
+
 // listServedFacts returns the tags that the site's own lists have brought, also those in their grace period.
-func (s *Site) listServedFacts(ctx context.Context) (facts []logbook.Fact, err error) {
+func (s *Site) listServedFacts(ctx context.Context, hollow []digest.Digest) (facts []logbook.Fact, err error) {
 	view, err := s.cfg.Applier.cfg.Ledger.load()
 	if err != nil {
 		return nil, err
@@ -55,6 +76,13 @@ func (s *Site) listServedFacts(ctx context.Context) (facts []logbook.Fact, err e
 		if listed, isListed := list.Find(name); isListed {
 			image.Platforms = listed.Platforms
 		}
+
+		// The ledger vouches for most images, so that few need a look at their blobs.
+		wasComplete := owned.Current.Digest == d && owned.Current.Copied != ""
+		if (!wasComplete || slices.Contains(hollow, d)) && !s.cfg.Applier.isStored(ctx, image) {
+			continue
+		}
+
 		err = s.cfg.Applier.checkBlocks(ctx, image)
 		if err == nil {
 			facts = append(facts, logbook.Fact{Repo: name.Repo, Tag: name.Tag, Image: sitelist.ReferrerID(d)})
@@ -62,7 +90,7 @@ func (s *Site) listServedFacts(ctx context.Context) (facts []logbook.Fact, err e
 			return nil, err
 		}
 	}
-	return facts, nil
+	return facts, ctx.Err() // a cancelled check takes every image for missing
 }
 
 // viewPods returns the centre's images that have containers at the site. It knows nothing without an agent.
@@ -76,15 +104,21 @@ func (s *Site) viewPods(ctx context.Context) logbook.View {
 	}
 
 	var ofCentre []running.Container
+	hasPods := map[string]bool{}
 	for _, c := range containers.All {
 		if oci.CheckName(c.Repo) == nil && s.isFromCentre(c.Repo) {
 			ofCentre = append(ofCentre, c)
+			hasPods[c.Repo] = true
 		}
+	}
+	served, err := s.readServedTags(func(repo string) bool { return hasPods[repo] })
+	if err != nil {
+		return logbook.View{}
 	}
 
 	var facts []logbook.Fact
-	err := s.cfg.Applier.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		facts, err = listPodFacts(view, ofCentre)
+	err = s.cfg.Applier.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		facts, err = listPodFacts(view, ofCentre, served)
 		return err
 	})
 	if err != nil {
@@ -94,10 +128,10 @@ func (s *Site) viewPods(ctx context.Context) logbook.View {
 }
 
 // listPodFacts returns one fact for each image, with the best state among its containers.
-func listPodFacts(view *metadata.TagView, containers []running.Container) (facts []logbook.Fact, _ error) {
+func listPodFacts(view *metadata.TagView, containers []running.Container, served map[string][]servedTag) ([]logbook.Fact, error) {
 	states := map[logbook.Fact]logbook.State{}
 	for _, c := range containers {
-		if len(c.Manifests) == 0 {
+		if len(c.Manifests) == 0 || c.Evidence == running.Assumed {
 			states[logbook.Fact{Repo: c.Repo}] = logbook.Unknown
 			continue
 		}
@@ -107,7 +141,7 @@ func listPodFacts(view *metadata.TagView, containers []running.Container) (facts
 		if err != nil && !oci.IsManifestUnknown(err) {
 			return nil, err
 		}
-		for _, d := range append(relations.Parents, c.Manifests[0]) {
+		for _, d := range slices.Concat(relations.Parents, c.Manifests[:1], listImagesRunBy(c, served[c.Repo])) {
 			image := logbook.Fact{Repo: c.Repo, Image: sitelist.ReferrerID(d)}
 			switch best, isKnown := states[image]; {
 			case c.State == admin.ContainerReady:
@@ -120,9 +154,23 @@ func listPodFacts(view *metadata.TagView, containers []running.Container) (facts
 		}
 	}
 
+	var facts []logbook.Fact
 	for fact, state := range states {
 		fact.State = state
 		facts = append(facts, fact)
 	}
 	return facts, nil
+}
+
+// listImagesRunBy returns the current and previous images of tags that the gate takes container c to have.
+func listImagesRunBy(c running.Container, tags []servedTag) (images []digest.Digest) {
+	for _, tag := range tags {
+		if tag.isRunBy(c) {
+			images = append(images, tag.digest)
+		}
+		if runsImage(c, tag.previous, tag.previousPlatforms) {
+			images = append(images, tag.previous)
+		}
+	}
+	return images
 }

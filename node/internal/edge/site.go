@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
-	"github.com/flotilla-registry/flotilla/node/internal/logbook"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -167,7 +166,7 @@ type follower struct {
 	wakeCopy   chan struct{}
 	wakeReport chan struct{}
 
-	trafficBefore logbook.Traffic // the mirror's counters at the start
+	meter         linkMeter // guarded by mu
 	peerPulls     peerPulls
 	logbookWanted chan string // see requestLogbookUpload
 
@@ -195,8 +194,8 @@ func (s *Site) newFollower(via route) *follower {
 	f.centre = newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	f.usage = newUsageMeter(s.cfg.Settings)
 	f.costs = s.newCostRecorder()
-	f.usage.observe(s.cfg.NodeID, f.receivedHere(), s.isUnmetered())
-	f.trafficBefore = s.readMirrorTraffic()
+	f.meter = linkMeter{isUnmetered: s.isUnmetered(), counted: s.readMirrorTraffic()}
+	f.usage.observe(s.cfg.NodeID, f.receivedHere(), f.meter.isUnmetered)
 	f.logbookWanted = make(chan string, 1)
 	f.wait = sitelist.DefaultWait
 	return f

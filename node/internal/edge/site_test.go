@@ -47,6 +47,7 @@ type testSite struct {
 
 	images     sync.Map // testImage by digest: what the centre has
 	received   atomic.Int64
+	unsampled  atomic.Int64 // bytes that only the kernel knows
 	isOffline  atomic.Bool
 	localAhead atomic.Int64 // of the site's clock, as a time.Duration
 
@@ -88,6 +89,9 @@ func (s *testSite) start() {
 		},
 		Applier: s.Applier, Mirror: s, Disk: func() Disk { return Disk{} }, Log: s.cfg.Log,
 		MeasureCache: func(context.Context) int64 { return 0 }, KeepPartials: func(map[digest.Digest]bool) {},
+		Logbook: LogbookConfig{TakeTraffic: func() mirror.CentreTraffic {
+			return mirror.CentreTraffic{Pins: s.received.Add(s.unsampled.Swap(0))}
+		}},
 		DropStarvedPartial: func() bool { return false },
 		NewCopier:          func(limits mirror.ListLimits) (CentreCopier, error) { return &fakeCopier{s: s, limits: limits}, nil },
 		Now:                func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: s.second,

@@ -401,6 +401,26 @@ func (c *Centre) CountStates() (states, pauses map[string]int) {
 	return states, pauses
 }
 
+// IsDeferred reports whether a site waits as it was told, possibly for weeks: for an unmetered link, or for the next
+// month's budget.
+func IsDeferred(report sitelist.Report, limits sitelist.Settings) bool {
+	return report.Reason == sitelist.ReasonMetered || (report.Reason == sitelist.ReasonBudget && limits.MonthlyBudget > 0)
+}
+
+// CountDeferred returns the number of waiting sites for which IsDeferred holds. It asks no other node.
+func (c *Centre) CountDeferred() (count int) {
+	views, _ := c.viewSites(c.published.Load().evaluation, admin.SiteSelector{Site: "*"}) // CountStates fails too
+	for _, v := range views {
+		if !IsDeferred(v.known.Report, v.site.Settings) || !v.isReportCurrent() {
+			continue
+		}
+		if state, _ := v.state(); state == admin.SiteWaiting {
+			count++
+		}
+	}
+	return count
+}
+
 // Warnings returns the lines for flotilla status. They name no site and no repository, because every
 // account may read them.
 func (c *Centre) Warnings() (lines []string) {

@@ -83,6 +83,15 @@ type Day struct {
 	Metered, Unmetered Traffic
 }
 
+// Count adds bytes to one kind of link.
+func (d *Day) Count(t Traffic, isUnmetered bool) {
+	if isUnmetered {
+		d.Unmetered = d.Unmetered.add(t)
+	} else {
+		d.Metered = d.Metered.add(t)
+	}
+}
+
 func (d Day) sum() int64 { return d.Metered.sum() + d.Unmetered.sum() }
 
 // groupByDate returns the entries of each date, oldest first.

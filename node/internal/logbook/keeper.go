@@ -90,7 +90,7 @@ func NewKeeper(store Store) (*Keeper, error) {
 func (k *Keeper) Add(look Look) (isSaveDue bool) {
 	before := k.writer.last
 	k.writer.add(look)
-	k.unsavedBytes += look.Traffic.sum()
+	k.unsavedBytes += look.Metered.sum() + look.Unmetered.sum()
 
 	switch {
 	case !look.Served.equals(before.Served), look.Clock != before.Clock:

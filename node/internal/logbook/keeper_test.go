@@ -49,7 +49,7 @@ func (s *testShip) boot() {
 
 func (s *testShip) look() (isSaveDue bool) {
 	s.hasContact = s.hasContact || s.hasLink
-	look := Look{Time: s.now, Uptime: s.now.Sub(s.began), ClockError: s.clockAhead, IsUnmetered: s.isInPort}
+	look := Look{Time: s.now, Uptime: s.now.Sub(s.began), ClockError: s.clockAhead}
 	look.Served = NewView([]Fact{{"app", "stable", nameImage(s.image), Present}}, false)
 	if !s.hasContact {
 		look.Time = s.now.Add(s.clockAhead)
@@ -57,7 +57,10 @@ func (s *testShip) look() (isSaveDue bool) {
 	}
 
 	if s.hasLink {
-		look.Traffic = Traffic{Polls: 100, Pins: 10, Repos: map[string]int64{"app": 10}}
+		look.Metered = Traffic{Polls: 100, Pins: 10, Repos: map[string]int64{"app": 10}}
+		if s.isInPort {
+			look.Metered, look.Unmetered = look.Unmetered, look.Metered
+		}
 		date := s.now.Format(time.DateOnly)
 		counts := s.bytesByDate[date]
 		counts[map[bool]int{true: 1}[s.isInPort]] += 110
@@ -248,7 +251,7 @@ func TestIdleSiteRarelyWrites(t *testing.T) {
 	steady := NewView([]Fact{{"app", "stable", nameImage(1), Present}}, false)
 	keeper.writer.add(Look{Time: toTime(start), Served: steady})
 
-	look := Look{Time: toTime(start + 60), Uptime: time.Minute, Served: steady, Traffic: Traffic{Polls: 600}}
+	look := Look{Time: toTime(start + 60), Uptime: time.Minute, Served: steady, Metered: Traffic{Polls: 600}}
 	if keeper.Add(look) || keeper.saveDue != idleSaveDelay {
 		t.Errorf("after a poll, a write is due at %v", keeper.saveDue)
 	}

@@ -52,9 +52,8 @@ type Look struct {
 	ClockError time.Duration
 
 	Served, Ran View
-	// Traffic has the bytes since the last look.
-	Traffic     Traffic
-	IsUnmetered bool
+	// Metered and Unmetered have the bytes since the last look.
+	Metered, Unmetered Traffic
 }
 
 // writer turns looks into entries. It is not safe for concurrent use.
@@ -185,11 +184,8 @@ func newTimeline(view View, held Interval, clock Clock) (t Timeline) {
 
 // count adds the bytes of a look to its day, once that is certain.
 func (w *writer) count(look Look) {
-	if look.IsUnmetered {
-		w.uncounted.Unmetered = w.uncounted.Unmetered.add(look.Traffic)
-	} else {
-		w.uncounted.Metered = w.uncounted.Metered.add(look.Traffic)
-	}
+	w.uncounted.Count(look.Metered, false)
+	w.uncounted.Count(look.Unmetered, true)
 	if look.Clock != CentreClock {
 		return
 	}
