@@ -86,7 +86,7 @@ func TestUsageAndBudgetSplitTheBytesOfAllNodesAtALease(t *testing.T) {
 		h.awaitShop(admin.SiteComplete, "", model)
 		pullAtEachNode(inPort)
 		shop.setLink(poller, 0)
-		time.Sleep(10 * time.Second)
+		time.Sleep(70 * time.Second) // the poller stores its logbook, because another node may write the inventory
 
 		if err := h.carryInventory(shop); err != nil {
 			t.Fatal(err)

@@ -184,6 +184,7 @@ func TestASmallDeltaOfALargeLayerPassesInTheLastTenthOfTheBudget(t *testing.T) {
 		h := newSmallHeadOffice(t)
 		old, fix := newUpgrade(1<<20, 2000)
 		h.publish("pos/web", "stable", old)
+		h.publish("pos/second", "stable", newImage(100))
 		h.administer(http.MethodPost, "site-pins", pinOfStable)
 		shop := h.newShop(1)
 		h.awaitShop(admin.SiteComplete, "", old)
@@ -200,8 +201,8 @@ func TestASmallDeltaOfALargeLayerPassesInTheLastTenthOfTheBudget(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		shop.awaitIncomplete("pos/second", sitelist.ReasonBudget)
-		if used := shop.awaitEdgeState(0, admin.EdgeWaiting).Report.BytesThisMonth; used > budget*95/100 {
-			t.Errorf("the site has used %d bytes of %d, want a twentieth to be left", used, budget)
+		if used := shop.awaitEdgeState(0, admin.EdgeWaiting).Report.BytesThisMonth; used > budget*93/100 {
+			t.Errorf("the site has used %d bytes of %d, want nine tenths and one trial", used, budget)
 		}
 		h.expectDeferred(shop, 1)
 	})

@@ -109,7 +109,8 @@ func (f *follower) runCopies(ctx context.Context) {
 	defer upkeep.Stop()
 	for {
 		next := c.readConditions()
-		if next.hash != "" && (next != c.conditions || c.waits.hasExpired(c.clock.now()) || (c.cancel == nil && c.isPassDue())) {
+		isOutdated := next != c.conditions || c.waits.hasExpired(c.clock.now()) || c.stopTrial()
+		if next.hash != "" && (isOutdated || (c.cancel == nil && c.isPassDue())) {
 			c.startPass(ctx, next)
 		}
 		select {
@@ -316,6 +317,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	if next.bulkBlockedBy != nil && from.blockedBy == nil {
 		from.reserve = newBudgetReserve(c.budgetLeft(), c.measurePartials(), next.bulkBlockedBy)
 		from.reserve.tried = maps.Clone(c.tried)
+		from.reserve.isNew = c.listNewRepositories()
 		from.reserve.budget = c.readSchedule().PeriodBudget()
 	} else {
 		clear(c.tried)

@@ -15,12 +15,12 @@ import (
 
 // A download that cannot finish within the budget would use all of it, and a small fix would then wait for the next day.
 // So the last part of the budget is only for the groups that fit into it. They count with their full size, because the
-// size of a delta is not known beforehand. A group that does not fit gets one trial, in which a small delta can arrive.
+// size of a delta is not known beforehand. An update that does not fit gets one trial, in which a small delta can arrive.
 
 const (
-	// A trial may take a hundredth of the budget, and no trial touches the last twentieth.
+	// A trial may take a hundredth of the budget, and no trial touches the last fortieth.
 	trialDivisor      = 100
-	trialFloorDivisor = 20
+	trialFloorDivisor = 40
 )
 
 // budgetReserve hands out the last part of the budget to the groups of one pass.
@@ -28,6 +28,7 @@ type budgetReserve struct {
 	refusal error                   // for the groups that do not fit
 	arrived map[digest.Digest]int64 // the sizes of partial downloads; read-only
 	tried   map[digest.Digest]bool  // the blobs of earlier trials; read-only
+	isNew   map[string]bool         // the repositories that have no base for a delta; read-only
 	budget  int64                   // of the whole day or month
 
 	mu      sync.Mutex // guards the fields below
@@ -105,6 +106,13 @@ func (r *budgetReserve) checkTrial(left func() int64) error {
 	return nil
 }
 
+// stopTrial reports whether the running pass must end, because its trial has taken its share.
+// The download may wait instead of failing.
+func (c *copyLoop) stopTrial() bool {
+	isSpent := c.cancel != nil && c.reserve.Load().checkTrial(c.budgetLeft) != nil
+	return isSpent && c.finishTrial(ApplyResult{})
+}
+
 // finishTrial reports whether the pass has had a trial that is not to be repeated. The next pass then gives another group
 // its turn, and continues the downloads that the end of the trial has stopped.
 func (c *copyLoop) finishTrial(outcome ApplyResult) bool {
@@ -137,7 +145,8 @@ func (p *pass) decideFit(ctx context.Context, g *group) {
 		err := lookups.Wait()
 
 		blobs := slices.Concat(lacked...)
-		if err == nil && (p.reserve.grant(blobs) || p.reserve.grantTrial(blobs)) {
+		isUpdate := slices.ContainsFunc(g.entries, func(e *entry) bool { return !p.reserve.isNew[e.Repo] })
+		if err == nil && (p.reserve.grant(blobs) || (isUpdate && p.reserve.grantTrial(blobs))) {
 			return
 		}
 		for _, e := range g.entries {

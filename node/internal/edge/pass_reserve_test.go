@@ -25,3 +25,29 @@ func TestTheReserveCountsWhatIsLeftOfEachBlobOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestATrialIsForOneGroupThatHasNotBegunAndEndsWithItsShare(t *testing.T) {
+	for name, row := range map[string]struct {
+		blob      digest.Digest
+		left      int64
+		isGranted bool
+	}{
+		"an update":          {"a", 35, true},
+		"too little is left": {"a", 34, false},
+		"a partial download": {"partial", 100, false},
+		"a second trial":     {"tried", 100, false},
+	} {
+		r := newBudgetReserve(row.left, map[digest.Digest]int64{"partial": 1}, errStaged)
+		r.tried = map[digest.Digest]bool{"tried": true}
+		r.budget = 1000
+		if isGranted := r.grantTrial([]oci.Descriptor{{Digest: row.blob, Size: 500}}); isGranted != row.isGranted {
+			t.Errorf("%s gets a trial: %t, want %t", name, isGranted, row.isGranted)
+		}
+
+		within := r.checkTrial(func() int64 { return row.left - 10 })
+		beyond := r.checkTrial(func() int64 { return row.left - 11 })
+		if within != nil || (beyond != nil) != row.isGranted {
+			t.Errorf("%s gets %v within the share, and %v beyond it", name, within, beyond)
+		}
+	}
+}
