@@ -47,6 +47,7 @@
 //	copy_room.go           when old images give way to a list, or to other writes
 //	schedule.go            windows and budgets, by the centre's clock
 //	link_lease.go          the lease during which the link counts as unmetered
+//	link_meter.go          splits the traffic between the metered and the unmetered link
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
 //	report_deltas.go       which delta a report shows
