@@ -4,7 +4,7 @@
 #   docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 -t flotilla .
 #
 # The build runs on the builder's own platform and cross-compiles, without emulation.
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

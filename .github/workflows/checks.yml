@@ -37,7 +37,7 @@ jobs:
     permissions:
       contents: read
     container:
-      image: golang:1.26-bookworm # the checks install Debian's packages as root
+      image: golang:1.27-bookworm # the checks install Debian's packages as root
       options: --init ${{ matrix.options }}
     env:
       GOTOOLCHAIN: auto

@@ -17,9 +17,9 @@ func TestCodeThatIsNotPortable(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
 			err := os.CopyFS(".", fstest.MapFS{
-				"go.mod":         {Data: []byte("module m\ngo 1.26\nrequire example.com/a v0.0.0\nreplace example.com/a => ./a\n")},
+				"go.mod":         {Data: []byte("module m\ngo 1.27\nrequire example.com/a v0.0.0\nreplace example.com/a => ./a\n")},
 				"m.go":           {Data: []byte(`package m; import _ "example.com/a"`)},
-				"a/go.mod":       {Data: []byte("module example.com/a\ngo 1.26\n")},
+				"a/go.mod":       {Data: []byte("module example.com/a\ngo 1.27\n")},
 				"a/" + test.file: {Data: []byte("package a; " + test.source)},
 			})
 			if err != nil {

@@ -38,7 +38,7 @@ func TestMayDelete(t *testing.T) {
 
 func TestVerdicts(t *testing.T) {
 	t.Chdir(t.TempDir())
-	files := map[string]string{"go.mod": "module example\ngo 1.26\n", "example.go": exampleSource, "example_test.go": exampleTest}
+	files := map[string]string{"go.mod": "module example\ngo 1.27\n", "example.go": exampleSource, "example_test.go": exampleTest}
 	o := options{operators: allOperators, reportPath: "report"}
 	mutate := func() error {
 		_, err := runGit(t.Context(), "init", "-q")

@@ -1,11 +1,11 @@
 // What makes the packages, apart from the program's own modules so that it cannot move their versions.
 module github.com/flotilla-registry/flotilla/deploy/package
 
-go 1.26.4
+go 1.27.4
 
 require (
 	github.com/goreleaser/nfpm/v2 v2.48.0
-	golang.org/x/crypto/x509roots/fallback v0.0.0-20261030153154-30a33513ff6d
+	golang.org/x/crypto/x509roots/fallback v0.0.0-20261222204925-9fdfd382df7f
 )
 
 require (
