@@ -28,10 +28,10 @@ func (s *server) allowForecast(r *http.Request) error {
 // findRepositoryOf returns the mesh's name for the repository of REPO:TAG or REPO@DIGEST, as a forecast reads it.
 func (s *server) findRepositoryOf(image string) string {
 	repo := image
-	if end := strings.IndexByte(image, '@'); end >= 0 {
-		repo = image[:end]
-	} else if end := strings.LastIndexByte(image, ':'); end >= 0 {
-		repo = image[:end]
+	if before, _, ok := strings.Cut(image, "@"); ok {
+		repo = before
+	} else if before, _, ok := strings.CutLast(image, ":"); ok {
+		repo = before
 	}
 
 	if resolved, isMirrored := s.Mirror.Resolve("", repo); isMirrored {

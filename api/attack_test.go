@@ -136,9 +136,7 @@ func TestAttacks(t *testing.T) {
 				{"X-HTTP-Method-Override": "GET"}, {"X-Original-URL": "/v2/team-b/shared/manifests/latest"}, {"X-Rewrite-URL": "/healthz"},
 				{"X-Forwarded-User": root}, {"Remote-User": root}, {"X-Flotilla-Account": root}, {"Flotilla-May-Fill": "1"}, {"Forwarded": "for=127.0.0.1"},
 			} {
-				for k, v := range as(bob) {
-					h[k] = v
-				}
+				maps.Copy(h, as(bob))
 				reach(t, n.do(t, "GET", "/v2/team-a/app/manifests/latest", h, nil))
 				reach(t, n.do(t, "HEAD", "/v2/team-a/app/blobs/"+secret.String(), h, nil))
 			}

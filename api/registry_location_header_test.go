@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"crypto/tls"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -69,9 +70,7 @@ func TestLocation(t *testing.T) {
 					t.Helper()
 					header := head{}
 					for _, some := range []head{row.header, more} {
-						for key, value := range some {
-							header[key] = value
-						}
+						maps.Copy(header, some)
 					}
 					r := ask(h, method, row.target+path, header, body).want(t, status, nil)
 					at, ok := strings.CutPrefix(r.header.Get("Location"), row.origin+"/v2/r/")

@@ -206,11 +206,11 @@ type uploadHome struct {
 // findUploadHome parses the upload's home, the node that stores it, from the upload's ID. If that node is
 // down, the upload is reported as unknown, so that the client restarts it at once on another node.
 func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
-	i := strings.LastIndexByte(u.ID, '.')
-	if i < 1 || strings.Trim(u.ID[:i], "0123456789abcdef-") != "" {
+	id, node, hasNode := strings.CutLast(u.ID, ".")
+	if !hasNode || id == "" || strings.Trim(id, "0123456789abcdef-") != "" {
 		return uploadHome{}, oci.ErrUploadUnknown
 	}
-	h := uploadHome{Upload: oci.Upload{Repo: u.Repo, ID: u.ID[:i]}, node: u.ID[i+1:]}
+	h := uploadHome{Upload: oci.Upload{Repo: u.Repo, ID: id}, node: node}
 	h.isLocal = h.node == b.self.ID
 	if h.isLocal {
 		return h, nil

@@ -96,7 +96,7 @@ func TestAwaitingRemoval(t *testing.T) {
 // and o, d and n say that they are out, draining, and to have no vote.
 func owners(ids string) []Member {
 	var ms []Member
-	for _, f := range strings.Fields(ids) {
+	for f := range strings.FieldsSeq(ids) {
 		m := Member{ID: f[:2], Zone: f[:1], Weight: 1}
 		rest := f[2:]
 		if strings.HasPrefix(rest, "=") {

@@ -255,8 +255,7 @@ func wrapReadError(what string, err error) error {
 	if err == nil {
 		return nil
 	}
-	var known *oci.Error
-	if !errors.As(err, &known) {
+	if _, ok := errors.AsType[*oci.Error](err); !ok {
 		err = oci.ErrUnavailable.Wrap(err)
 	}
 	return fmt.Errorf("read %s: %w", what, err)

@@ -72,7 +72,7 @@ func (v *simulatedVotes) settle(t *testing.T) {
 
 // membersInDomains is like owners, and takes a failure domain after an @.
 func membersInDomains(text string) (members []Member) {
-	for _, field := range strings.Fields(text) {
+	for field := range strings.FieldsSeq(text) {
 		spec, domain, _ := strings.Cut(field, "@")
 		m := owners(spec)[0]
 		m.Domain = domain

@@ -19,7 +19,7 @@ import (
 // parseMembers makes members of "a1 a2 b1": the letter is the zone.
 func parseMembers(ids string) []Member {
 	var ms []Member
-	for _, id := range strings.Fields(ids) {
+	for id := range strings.FieldsSeq(ids) {
 		ms = append(ms, Member{ID: id, Zone: id[:1]})
 	}
 	return ms
@@ -27,7 +27,7 @@ func parseMembers(ids string) []Member {
 
 func set(ids string) map[string]bool {
 	s := make(map[string]bool)
-	for _, id := range strings.Fields(ids) {
+	for id := range strings.FieldsSeq(ids) {
 		s[id] = true
 	}
 	return s
@@ -317,7 +317,7 @@ func TestVotesStayWithLargestZone(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
-		for _, zone := range strings.Fields("ship office office ship office") { // a small site founds it
+		for zone := range strings.FieldsSeq("ship office office ship office") { // a small site founds it
 			m.add(zone)
 		}
 		atHome := func() error {

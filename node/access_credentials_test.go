@@ -232,7 +232,7 @@ func (m *loginMesh) newCredentialSet(id string) *credentialSet {
 // check tries every credential of the set at every node. A pull that is allowed finds no image.
 func (m *loginMesh) check(when string, s *credentialSet) {
 	m.t.Helper()
-	for _, kind := range strings.Fields(allCredentials) {
+	for kind := range strings.FieldsSeq(allCredentials) {
 		for node := range m.nodes {
 			status := s.tries[kind](node)
 			wanted := []int{http.StatusOK, http.StatusNotFound}
@@ -338,7 +338,7 @@ func TestEveryCredentialAgainstEveryWithdrawal(t *testing.T) {
 		for _, row := range rows {
 			s := m.newCredentialSet(row.id)
 			m.check("before", s)
-			for _, kind := range strings.Fields(row.names) {
+			for kind := range strings.FieldsSeq(row.names) {
 				m.change(func(o auth.Manager) error { return row.withdraw(o, s.nameOf(kind)) })
 			}
 			s.ended, sets = row.ended, append(sets, s)

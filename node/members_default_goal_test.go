@@ -14,7 +14,7 @@ import (
 // addZones adds a node for each letter of zones. Zone w is a witness.
 func (c *cluster) addZones(zones string, change ...func(*Config)) {
 	c.t.Helper()
-	for _, zone := range strings.Split(zones, "") {
+	for zone := range strings.SplitSeq(zones, "") {
 		place := func(cfg *Config) {
 			cfg.Zone = zone
 			if zone == "w" {

@@ -344,7 +344,7 @@ func TestOnlyAuditorsLearnTheNamesOfSites(t *testing.T) {
 			check(http.MethodGet, path, "", "text/html")
 		}
 		check(http.MethodPost, "/flotilla/v1/deletions", `{"targets":[{"repository":"pos/app","tag":"stable"}]}`, "application/json")
-		for _, path := range strings.Fields(`/flotilla/v1/vulnerabilities /flotilla/v1/site-where /flotilla/v1/inspect /flotilla/v1/tags
+		for path := range strings.FieldsSeq(`/flotilla/v1/vulnerabilities /flotilla/v1/site-where /flotilla/v1/inspect /flotilla/v1/tags
 			/flotilla/v1/deletions /flotilla/v1/space/untagged /space/pos/app /vulnerabilities /images/pos/app:stable /tags/delete/preview`) {
 			if !slices.Contains(namedToAdmin, path) {
 				t.Errorf("%s names no site to an administrator; these do: %s", path, namedToAdmin)

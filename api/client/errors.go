@@ -36,8 +36,7 @@ func (e *Error) Error() string { return e.Message }
 
 // StatusCode returns the HTTP status of the *Error in err's chain, or 0 if there is none.
 func StatusCode(err error) int {
-	var refusal *Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*Error](err); ok {
 		return refusal.StatusCode
 	}
 	return 0

@@ -205,7 +205,7 @@ func (s *keyOrderStore) Change(_ context.Context, _ string, changes ...settings.
 func TestUpdateCommitsEachKeyOnceInOrder(t *testing.T) {
 	var store keyOrderStore
 	_, err := settings.Update(t.Context(), &store, "", func(p *settings.Plan) error {
-		for _, key := range strings.Split("qwertyuiopq", "") {
+		for key := range strings.SplitSeq("qwertyuiopq", "") {
 			p.Stage(settings.Change{Key: key})
 		}
 		return nil

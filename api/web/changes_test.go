@@ -2,6 +2,7 @@ package web_test
 
 import (
 	"html"
+	"maps"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -15,9 +16,7 @@ import (
 func (b browser) post(path string, more map[string]string) reply {
 	b.t.Helper()
 	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded", "Origin": b.url, "Sec-Fetch-Site": "same-origin"}
-	for k, v := range more {
-		header[k] = v
-	}
+	maps.Copy(header, more)
 	return b.send(b.client, http.MethodPost, path, header, "")
 }
 

@@ -1,6 +1,7 @@
 package web_test
 
 import (
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -15,9 +16,7 @@ import (
 func (b browser) login(name, password, to string, more map[string]string) reply {
 	b.t.Helper()
 	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded"}
-	for k, v := range more {
-		header[k] = v
-	}
+	maps.Copy(header, more)
 	form := url.Values{"username": {name}, "password": {password}}
 	return b.send(b.client, http.MethodPost, "/login?"+url.Values{"to": {to}}.Encode(), header, form.Encode())
 }

@@ -39,7 +39,7 @@ func TestRetentionListsUntaggedImages(t *testing.T) {
 func TestPagesFollowRetentionWhileItDeletes(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		r, b := newRetaining(t)
-		for _, tag := range strings.Fields("b1 b2 b3 v1 v2 v3 v4 v5 v6 v7 v8") {
+		for tag := range strings.FieldsSeq("b1 b2 b3 v1 v2 v3 v4 v5 v6 v7 v8") {
 			r.pushImage("", "app", tag, "")
 			time.Sleep(time.Second)
 		}

@@ -2,6 +2,7 @@ package web_test
 
 import (
 	"html"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -25,9 +26,7 @@ func (b browser) submit(path, form string, fields ...string) reply {
 func (b browser) submitWith(more map[string]string, path, form string, fields ...string) reply {
 	b.t.Helper()
 	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded"}
-	for k, v := range more {
-		header[k] = v
-	}
+	maps.Copy(header, more)
 	values := url.Values{"form": {form}}
 	for i := 0; i < len(fields); i += 2 {
 		values.Add(fields[i], fields[i+1])

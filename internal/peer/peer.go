@@ -113,8 +113,7 @@ func ResponseError(resp *http.Response) error { return readError(resp, false) }
 // StatusCode returns the HTTP status of the response that caused err, or 0 if err did not
 // come from an error status.
 func StatusCode(err error) int {
-	var status *statusError
-	if errors.As(err, &status) {
+	if status, ok := errors.AsType[*statusError](err); ok {
 		return status.code
 	}
 	return 0

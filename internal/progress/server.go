@@ -3,6 +3,7 @@ package progress
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"sync"
 	"time"
@@ -114,9 +115,7 @@ func (w *frameWriter) WriteHeader(status int) {
 		_ = w.writeFrame(frame{Status: status, Header: w.header}, nil) // the next write fails too
 		return
 	}
-	for name, values := range w.header {
-		w.to.Header()[name] = values
-	}
+	maps.Copy(w.to.Header(), w.header)
 	w.to.WriteHeader(status)
 }
 

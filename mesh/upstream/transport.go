@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -343,10 +344,8 @@ func classifyIP(ip netip.Addr) addressClass {
 		b := ip.As16()
 		ip = netip.AddrFrom4([4]byte(b[12:]))
 	}
-	for _, m := range metadataAddresses {
-		if ip == m {
-			return classMetadata
-		}
+	if slices.Contains(metadataAddresses, ip) {
+		return classMetadata
 	}
 	switch {
 	case ip.IsLoopback(), ip.IsUnspecified(): // a connection to the unspecified address reaches this machine

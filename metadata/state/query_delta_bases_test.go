@@ -179,7 +179,7 @@ func TestRelatives(t *testing.T) {
 func TestDeltaBases(t *testing.T) {
 	deleted := built(t, "a", "v1", "old:500000")
 	manyRepos := []any{built(t, "z", "v1", "old")}
-	for _, repo := range strings.Fields("a b c d e f g h i j z") {
+	for repo := range strings.FieldsSeq("a b c d e f g h i j z") {
 		manyRepos = append(manyRepos, built(t, repo, "v2", "new"))
 	}
 	for _, tt := range []struct {

@@ -19,7 +19,7 @@ func TestWriteBufferGathersForReaders(t *testing.T) {
 		}}
 		r, w := io.Pipe()
 		go func() {
-			for _, part := range bytes.Fields([]byte("a b c pause d e")) {
+			for part := range bytes.FieldsSeq([]byte("a b c pause d e")) {
 				if string(part) == "pause" {
 					time.Sleep(2 * readerFlushDelay)
 				} else {

@@ -233,7 +233,7 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 }
 
 func (m *loneMirror) listLinked(repo string) (linked string) {
-	for _, blob := range strings.Split("abcos", "") {
+	for blob := range strings.SplitSeq("abcos", "") {
 		if b := (oci.Descriptor{Digest: digest.FromString(blob)}); m.isLinked(repo, b, true) {
 			linked += strings.ToUpper(blob)
 		} else if m.isLinked(repo, b, false) {
@@ -406,7 +406,7 @@ func TestBlobsThatNoUpstreamCanSupplyAreEvictedLast(t *testing.T) {
 	runWithMirror(t, "ranks", func(m *loneMirror) {
 		expect := func(blobs string, want mesh.EvictionRank) {
 			m.t.Helper()
-			for _, blob := range strings.Split(blobs, "") {
+			for blob := range strings.SplitSeq(blobs, "") {
 				if ranks, err := m.EvictionRanks([]digest.Digest{digest.FromString(blob)}); err != nil || ranks[0] != want {
 					m.t.Errorf("%s has the rank %v, want %v: %v", blob, ranks, want, err)
 				}

@@ -53,8 +53,7 @@ func Enter() (in bool, code int, err error) {
 		case s := <-signals:
 			_ = cmd.Process.Signal(s) // a terminal has told it already; twice is no harm
 		case err := <-over:
-			var exit *exec.ExitError
-			if errors.As(err, &exit) {
+			if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 				return false, max(exit.ExitCode(), 1), nil
 			}
 			return false, 0, err

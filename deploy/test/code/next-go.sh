@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks flotilla against the next version of Go, which versions.env names. That version has another gzip encoder, and
+# Checks flotilla against the next version of Go, which versions.env names. That version may have another gzip encoder, and
 # image builders move to it before go.mod does.
 #
 #   next-go.sh [CASE...]

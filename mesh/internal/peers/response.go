@@ -108,8 +108,7 @@ func (d deadlineWriter) Write(p []byte) (int, error) {
 // AsOCIError returns err if it is an oci.Error, and wraps any other error, such as a timeout, in
 // ErrUnavailable so that clients get a known error code.
 func AsOCIError(err error) error {
-	var known *oci.Error
-	if errors.As(err, &known) {
+	if _, ok := errors.AsType[*oci.Error](err); ok {
 		return err
 	}
 	return oci.ErrUnavailable.Wrap(err)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -79,12 +80,7 @@ func (s *Server) checkPassword(user, password string) bool {
 func (s *Server) isExpiredPassword(password string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, p := range s.expiredPasswords {
-		if p == password {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(s.expiredPasswords, password)
 }
 
 // serveToken is the token server. It accepts GET with or without a password, and on some systems

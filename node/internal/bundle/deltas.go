@@ -142,8 +142,7 @@ func (b rebuiltBlob) Read(p []byte) (int, error) {
 
 // explainFailedRebuild returns err for the client. Errors that have their own advice stay as they are.
 func explainFailedRebuild(delta format.Delta, err error) error {
-	var known *oci.Error
-	if errors.As(toClientError(err), &known) {
+	if _, ok := errors.AsType[*oci.Error](toClientError(err)); ok {
 		return err
 	}
 	return oci.ErrDigestInvalid.Because("the blob %s cannot be rebuilt from its delta: %v; no tag was changed; export a bundle with a new inventory, or without --deltas",

@@ -50,7 +50,7 @@ func newTestMesh(t *testing.T, ids string, replicas, limit int) *testMesh {
 		uses: map[digest.Digest]metadata.BlobUse{}, holders: map[digest.Digest][]string{},
 		running: map[string]*Census{}, stops: map[string]func(){}, lacksRoute: map[string]bool{}, lags: map[string]uint64{},
 	}
-	for _, id := range strings.Fields(ids) {
+	for id := range strings.FieldsSeq(ids) {
 		n := ring.Node{ID: id, Zone: id[:1], Weight: 1}
 		if n.Zone == "w" {
 			n.Weight = 0

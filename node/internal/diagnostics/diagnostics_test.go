@@ -90,7 +90,7 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 			return simnet.Of(t).DialContext(ctx, network, peers.Listener.Addr().String())
 		}
 		members := []Member{{"failing", "failing"}, {"down", "down"}}
-		for _, id := range strings.Fields("a b c d e f g h i j") { // more than are asked at once
+		for id := range strings.FieldsSeq("a b c d e f g h i j") { // more than are asked at once
 			members = append(members, Member{id, "twin"})
 		}
 		c := New(Config{

@@ -56,7 +56,7 @@ func (m *testMesh) applyInTurn(script string) {
 func (m *testMesh) expectContent(want string) {
 	m.t.Helper()
 	var words []string
-	for _, name := range strings.Split("12345", "") {
+	for name := range strings.SplitSeq("12345", "") {
 		if _, err := m.catalog.ManifestHere("a", newImage(name).Digest); err != nil {
 			continue
 		}

@@ -102,8 +102,8 @@ func (r *result) matchFindings(term string) []bool {
 
 // splitPackageTerm splits PACKAGE[@VERSION]. A leading @ belongs to the name, as in npm's @scope/name.
 func splitPackageTerm(term string) (name, version string) {
-	if at := strings.LastIndexByte(term, '@'); at > 0 {
-		return term[:at], normalizeVersion(term[at+1:])
+	if pkg, version, hasVersion := strings.CutLast(term, "@"); hasVersion && pkg != "" {
+		return pkg, normalizeVersion(version)
 	}
 	return term, ""
 }

@@ -276,7 +276,7 @@ func TestIndexIsNoBetterThanItsWorstPlatform(t *testing.T) {
 func TestTargetsAreWhatIsInUse(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		images := map[string]digest.Digest{}
-		for _, repo := range strings.Fields("asked evicted idle listed pinned pulled running used") {
+		for repo := range strings.FieldsSeq("asked evicted idle listed pinned pulled running used") {
 			images[repo] = f.pushImage(repo+":1", repo)
 		}
 		time.Sleep(2 * time.Second)

@@ -106,7 +106,7 @@ func TestOnlyALineThatAReturnReplacesIsTakenBack(t *testing.T) {
 		words := strings.Fields(versions)
 		for i, word := range words {
 			n := len(words) - 1 - i
-			for _, tag := range strings.Split(word, "") {
+			for tag := range strings.SplitSeq(word, "") {
 				if at := slices.IndexFunc(lines, func(l ListLine) bool { return l.Tag == tag && l.Newest == n+1 }); at >= 0 {
 					lines[at].Newest = n
 				} else {
@@ -147,7 +147,7 @@ func TestOneRecallPassesAllVersionsWithItsImage(t *testing.T) {
 		got := ""
 		for word := range strings.FieldsSeq(versions) {
 			version := map[admin.ImageName]digest.Digest{}
-			for _, image := range strings.Split(word, "") {
+			for image := range strings.SplitSeq(word, "") {
 				version[admin.ImageName{Tag: image}] = digest.Digest(image)
 			}
 			var recalls int

@@ -11,7 +11,7 @@ import (
 // parseMembers reads "a1Lv@m b1d". The first letter is the zone. The flags are L leader, v voter,
 // d down, o out, w weight 0 and n --voter=false. The failure domain follows the @.
 func parseMembers(text string) (members []admin.MemberStatus) {
-	for _, field := range strings.Fields(text) {
+	for field := range strings.FieldsSeq(text) {
 		flags, domain, _ := strings.Cut(field[2:], "@")
 		m := admin.MemberStatus{Name: field[:2], Zone: field[:1], Weight: 1, Role: "replica", State: "up", Standing: "in", FailureDomain: domain}
 		for _, flag := range flags {

@@ -58,7 +58,7 @@ func archiveOf(sent, linked string, report admin.BackupReport) []byte {
 		must(0, w.WriteHeader(&tar.Header{Name: name, Size: int64(len(content))}))
 		must(w.Write(content))
 	}
-	for _, blob := range strings.Fields(sent) {
+	for blob := range strings.FieldsSeq(sent) {
 		add("blobs/sha256/"+digest.FromString(blob).Encoded(), []byte(blob))
 	}
 	add(admin.BackupReportEntry, must(json.Marshal(report)))

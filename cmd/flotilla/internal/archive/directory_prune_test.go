@@ -196,7 +196,7 @@ func TestWhichSnapshotsReplaceOlderOnes(t *testing.T) {
 	for _, history := range []string{"WISW", "WmMW", "WlLL", "MIM", "wLW", "wWL"} {
 		d := newTestDirectory(t)
 		var kept []Added
-		for _, letter := range strings.Split(history, "") {
+		for letter := range strings.SplitSeq(history, "") {
 			var added Added
 			kind := strings.ToLower(letter)
 			switch kind {

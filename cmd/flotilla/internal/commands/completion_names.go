@@ -80,8 +80,8 @@ func listImageNames(q completionQuery, repoSuffix string) []string {
 		return cli.PrefixAll(prefix+repo+":", fetchTagNames(q, repo))
 	}
 	pattern := ""
-	if slash := strings.LastIndexByte(name, '/'); slash > 0 {
-		pattern = name[:slash] + "/**"
+	if folder, _, hasFolder := strings.CutLast(name, "/"); hasFolder && folder != "" {
+		pattern = folder + "/**"
 	}
 	list, _ := r.Client().Images(q.command.Context(), pattern)
 	var names []string

@@ -261,7 +261,7 @@ func TestTheUndoOfHistoryAndActivityMixesNoReleases(t *testing.T) {
 func TestARecallSaysWhenItGuessesAndHowToCorrectThat(t *testing.T) {
 	t.Parallel()
 	c := newReleaseCentre(t, 0)
-	for _, image := range strings.Fields("till:v1 pay:v1 menu:v1 menu:v2 till:v3 pay:v3 menu:v3") {
+	for image := range strings.FieldsSeq("till:v1 pay:v1 menu:v1 menu:v2 till:v3 pay:v3 menu:v3") {
 		name, version, _ := strings.Cut(image, ":")
 		c.push("pos/"+name, version, "stable")
 	}

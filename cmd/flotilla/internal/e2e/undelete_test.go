@@ -19,7 +19,7 @@ func TestHistoryUndoesWholeImages(t *testing.T) {
 	t.Parallel()
 	r := newRegistry(t)
 	var all []string
-	for _, platform := range strings.Fields("a b c d e f") {
+	for platform := range strings.FieldsSeq("a b c d e f") {
 		all = append(all, r.push(indexOf(platform)))
 	}
 	untagged, tagged := r.push(indexOf("untagged", all...)), r.push(indexOf("tagged"), "v1")
