@@ -48,7 +48,7 @@ func TestABlockReachesPausedAndClosedSitesAndShips(t *testing.T) {
 		h.administer(http.MethodPost, "site-pause?site=shop-*", "")
 
 		done := h.blockTill(bad.digest)
-		if !strings.Contains(fmt.Sprint(done.Warnings), "paused sites: 1") {
+		if !strings.Contains(fmt.Sprint(done.Warnings), "is paused, but switches") {
 			t.Errorf("the block does not say what it does to the paused shop: %q", done.Warnings)
 		}
 		losses, err := h.webhookClient(0).PreviewSiteLosses(t.Context(), admin.SiteProposal{Pins: &[]admin.SitePin{}})

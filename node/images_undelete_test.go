@@ -166,6 +166,33 @@ func TestUndeleteAfterGarbageCollection(t *testing.T) {
 	})
 }
 
+func TestSpaceReturnsWhenGCSays(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const day = 5 * time.Minute
+		c := newCluster(t, 1, func(cfg *Config) { cfg.Unused = day })
+		img := newImage(1000)
+		c.push(0, "app", "v1", img)
+		c.deleteAsRm(admin.DeletionTarget{Digest: img.digest.String()})
+		time.Sleep(time.Second) // a link must be older than the preview
+
+		g, err := c.webhookClient(0).Garbage(t.Context(), 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, row := range []struct {
+			offset time.Duration
+			copies int
+		}{{-day / 10, 1}, {day / 10, 0}} {
+			time.Sleep(time.Until(g.LaterAfter.Add(row.offset)))
+			c.nodes[0].expireAndReconcile(t.Context())
+			if got := len(c.holders(img.layer(), c.others())); got != row.copies {
+				t.Errorf("%v after the time that gc names, the layer has %d copies, want %d", row.offset, got, row.copies)
+			}
+		}
+	})
+}
+
 func TestUndeleteABlob(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -46,11 +46,34 @@ type AuditChange struct {
 	After     string   `json:"after,omitempty"`     // empty if it was removed
 }
 
+// DescribePause returns "paused" or "resumed" if the change does that to a site, and otherwise "".
+func (c AuditChange) DescribePause() string {
+	switch {
+	case c.Field != "settings.resume.hash":
+		return ""
+	case c.After == "paused":
+		return "paused"
+	case c.After == "(hidden)":
+		return "paused or resumed"
+	}
+	return "resumed"
+}
+
+// IsBookkeeping reports whether the change only accompanies a pause or a resume, and tells a reader nothing more.
+func (c AuditChange) IsBookkeeping() bool { return c.Field == "settings.resume.centre" }
+
 // FormatAuditDiff returns a line for each change, which starts with "+" for an addition, "-" for a removal, and "~" for
 // another change. A last line counts the omitted changes, if there are any.
 func FormatAuditDiff(diff []AuditChange, omitted int) (lines []string) {
 	for _, c := range diff {
 		name := QuoteIfUnprintable(strings.Join(append([]string{c.Key}, c.OtherKeys...), ", "))
+		if c.IsBookkeeping() {
+			continue
+		}
+		if pause := c.DescribePause(); pause != "" {
+			lines = append(lines, "~ "+name+": "+pause)
+			continue
+		}
 		if c.Field != "" {
 			name += " " + QuoteIfUnprintable(c.Field)
 		}

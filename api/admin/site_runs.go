@@ -2,6 +2,7 @@ package admin
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -101,6 +102,14 @@ func (r BlockRuns) String() string {
 		return "-"
 	}
 	return strings.Join(parts, ", ")
+}
+
+// ExplainUnknownRuns says why BlockRuns counts sites as unknown. It returns "" if no block has such a site.
+func (l BlockList) ExplainUnknownRuns() string {
+	if !slices.ContainsFunc(l.Blocks, func(b Block) bool { return b.RunningAt.Unknown > 0 }) {
+		return ""
+	}
+	return "A site is unknown if it has no mirror agent, or no complete and current report of its pods."
 }
 
 // SiteRunningBlocked is a site whose last report shows a blocked image on its machines.

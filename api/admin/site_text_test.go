@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -41,5 +42,17 @@ func TestServedAndDesiredVersionsInWords(t *testing.T) {
 		if got := site.SummarizeServes(); got != row.summarized {
 			t.Errorf("%q at a %s site is summarized as %q, want %q", row.serves, row.state, got, row.summarized)
 		}
+	}
+}
+
+func TestAuditDiffNamesPausesAndResumes(t *testing.T) {
+	t.Parallel()
+	got := admin.FormatAuditDiff([]admin.AuditChange{
+		{Key: "site/a", Field: "settings.resume.centre", After: "hold-new-tags"},
+		{Key: "site/a", Field: "settings.resume.hash", After: "paused"},
+		{Key: "site/b", Field: "settings.resume.hash", Before: "paused", After: "395d"},
+	}, 0)
+	if want := []string{"~ site/a: paused", "~ site/b: resumed"}; !slices.Equal(got, want) {
+		t.Errorf("a pause and a resume are printed as %q, want %q", got, want)
 	}
 }

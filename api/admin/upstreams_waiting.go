@@ -28,7 +28,7 @@ func (t WaitingTag) DescribeEnd(now time.Time) string {
 	case t.Stopped != "":
 		return "never: " + t.Stopped
 	case t.Admitted || !now.Before(t.Until):
-		return "confirmed by the upstream and downloaded"
+		return "the upstream confirms the image, and the download ends"
 	}
 	return ""
 }

@@ -121,17 +121,20 @@ func describePausedSites(classes []*fleet.SiteClass, isBlocked map[digest.Digest
 	}
 	slices.Sort(serving)
 	slices.Sort(unknown)
-	line := fmt.Sprint("paused sites: ", paused)
-	if len(serving) > 0 {
-		line += fmt.Sprintf("; %d of them serve the image, and there a replacement takes effect despite the pause: %s", len(serving), health.AbbreviateNames(serving))
+
+	var lines []string
+	if names := health.AbbreviateNames(serving); len(serving) == 1 {
+		lines = append(lines, names+" is paused, but switches to a replacement anyway, because it serves the blocked image")
+	} else if len(serving) > 1 {
+		lines = append(lines, names+" are paused, but switch to a replacement anyway, because they serve the blocked image")
 	}
 	if len(unknown) > 0 {
-		line += fmt.Sprintf("; %d of them may serve it, but their reports are incomplete: %s", len(unknown), health.AbbreviateNames(unknown))
+		lines = append(lines, "paused sites with incomplete reports, which may serve the blocked image: "+health.AbbreviateNames(unknown))
 	}
-	if len(serving)+len(unknown) == 0 {
-		line += "; none of them serves the image"
+	if len(lines) == 0 {
+		lines = append(lines, fmt.Sprintf("paused sites: %d; none of them serves the image", paused))
 	}
-	return []string{line}
+	return lines
 }
 
 // listMovesPastPause returns the moves that paused sites make once the centre has made planned: those of the tags that name a

@@ -14,7 +14,7 @@ import (
 const LossesYesUsage = "do not ask for confirmation if the change removes or replaces something"
 
 // UnusedYesUsage is the help of --yes for a command that never asks.
-const UnusedYesUsage = "no effect: the command does not ask for confirmation"
+const UnusedYesUsage = "accepted for scripts; the command never asks for confirmation"
 
 // Proposal is a change of a setting whose dry run is the real request, sent with client.DryRun.
 type Proposal[T ChangeResponse] struct {

@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"encoding/json"
+	"net/http"
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -54,6 +57,23 @@ func TestUnmatchedNameDoesNotLookHealthy(t *testing.T) {
 		matches := func(got, want string) bool { return strings.Contains(got, want) && (got == "") == (want == "") }
 		if got := n.run(row.line); !matches(got.stdout, row.stdout) || !matches(got.stderr, row.stderr) {
 			t.Errorf("%s: %+v", row.line, got)
+		}
+	}
+}
+
+func TestBrokenMentionsLostBlobsOnlyIfThereAreAny(t *testing.T) {
+	t.Parallel()
+	for lost, want := range []bool{false, true} {
+		handler := func(w http.ResponseWriter, r *http.Request) {
+			var answer any = admin.BrokenList{Images: []admin.BrokenImage{}}
+			if strings.HasSuffix(r.URL.Path, "/status") {
+				answer = admin.Status{Node: admin.NodeStatus{ID: "1"}, Copies: admin.CopiesStatus{Lost: int64(lost)}}
+			}
+			_ = json.NewEncoder(w).Encode(answer)
+		}
+		out, err := runAgainst(t, handler, "broken")
+		if err != nil || strings.Contains(out, "lost blob") != want {
+			t.Errorf("with %d lost blobs, broken prints %q, %v; want a mention of them: %t", lost, out, err, want)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func TestShipHasAStateOnBoardAndAtTheCentre(t *testing.T) {
 	ship.no("edge status", "the site is failing")
 	ship.ok("status", "this site is failing: pos/till:stable")
 	centre.ok("bundle export --site ship-3 --have " + carryInventory() + " " + third)
-	centre.ok("edge show ship-3", "failing", "no, 4 B missing")
+	centre.ok("edge show ship-3", "failing", "out of sync, 4 B missing")
 
 	ship.ok("bundle import " + third)
 	ship.ok("edge status", "ship-3", "1 of 1 desired tags are in sync")

@@ -143,7 +143,7 @@ func TestSitesShowWhatTheyServeAndWhatComesNext(t *testing.T) {
 	c.ok("edge pause shop-2")
 	c.release("222")
 	c.awaitSites(1, 1)
-	c.ok("edge show shop-2", `pos/till:stable \S+ all serves v1; v2 is staged`, `serves: v1 \(desired: v2, downloaded\)\n`)
+	c.ok("edge show shop-2", `pos/till:stable v1 v2 \(sha256:\w+\) all staged`, `serves: v1 \(desired: v2, downloaded\)\n`)
 	c.ok("edge list", "VERSION LABELS DETAILS\n", "ring=1 serves v2\n", "ring=2 serves v1, desired v2; paused\n")
 	c.release("311")
 	c.awaitSites(1, 1)

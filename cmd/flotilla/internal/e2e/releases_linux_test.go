@@ -298,7 +298,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nwhen sites switch: 1 \(shop-2\) immediately\nwould resume 2 sites`)
 	c.ok("edge list", "shop-2 staged")
 
-	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `1 of them serve the image, .*: shop-2`, `Paused sites .*\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)
+	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `shop-2 is paused, but switches to a replacement anyway`, `[Aa]t paused sites:\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)
 	c.awaitShop(2, "221")
 }
 

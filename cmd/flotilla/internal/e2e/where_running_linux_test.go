@@ -28,11 +28,11 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.awaitSites(2, 0)
 	const gate = "where pos/till:stable --site shop-* --running"
 	c.reportPod(site, admin.ContainerUnready)
-	c.awaitOutput("edge show shop-2", "yes; pods: unready")
+	c.awaitOutput("edge show shop-2", "in sync; pods: unready")
 	c.ok("edge show shop-2", "pods: sha256:.*a container is not ready in pod pos/till-1 on till")
 	c.expect(commands.ExitFailed, gate+" --percent 50", "complete at 2 of 2", "running at 0 sites, not ready at 1, unknown at 1",
 		"shop-2: unready; a container is not ready in pod pos/till-1 on till",
-		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; sites required by --percent: 1")
+		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; --percent 50 needs 1")
 
 	c.reportPod(site, admin.ContainerReady)
 	line := gate + " --percent 50 --wait 1m --server http://ci:" + pipelineSecret + "@" + c.addr
@@ -40,7 +40,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	if asRobot.code != 0 || !strings.Contains(asRobot.stdout, "running at 1 site, unknown at 1") || strings.Contains(asRobot.stdout, "shop-") {
 		t.Errorf("the gate as a robot: %+v, want success with counts and without names", asRobot)
 	}
-	c.expect(commands.ExitFailed, gate, "required by --percent: 2")
+	c.expect(commands.ExitFailed, gate, `is running at 1 of 2 sites\n`)
 	c.ok("releases", "current; running at 1 site, unknown at 1")
 	c.expect(commands.ExitUsage, gate+" --staged", "cannot be used with")
 	c.expect(commands.ExitUsage, "where pos/till:stable --running", "needs --site")
@@ -52,7 +52,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.expect(commands.ExitFailed, fmt.Sprintf("where pos/deploy@%s --site * --running --wait 1h", digest.FromString(artifact)), "never runs")
 
 	c.ok("block add " + nameVersion("pos/till", "v1") + " --reason bad")
-	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*STILL RUNNING AT.*shop-2.* in pod pos/till-1 on till`)
+	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*no mirror agent.*STILL RUNNING AT.*shop-2.* in pod pos/till-1 on till`)
 	c.expect(commands.ExitFailed, "status", "health .*blocked", "A blocked image still runs at shop-2")
 	c.expect(commands.ExitFailed, "status --json", `"health": ?"[^"]*blocked`, "blocked-running")
 	c.ok("status --node-only")

@@ -188,9 +188,9 @@ func (r blockResult) splitChanges() (made, planned []admin.ReleaseChange) {
 // printChanges prints the rows that are in force, those that need --rollback, and those of paused sites.
 func (r blockResult) printChanges(out io.Writer) error {
 	made, planned := r.splitChanges()
-	atPausedSites := "Paused sites that serve the image switch:"
-	if len(planned) > 0 || r.DryRun {
-		atPausedSites = "Paused sites that serve the image would then switch:"
+	atPausedSites := "At paused sites:"
+	if len(planned) > 0 {
+		atPausedSites = "Then, at paused sites:"
 	}
 	for _, table := range []struct {
 		heading string
@@ -281,6 +281,9 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 	}
 	for _, b := range list.Lost {
 		fmt.Fprintf(w, "%s\t-\t%s\tlost here\tkept by %d, such as %s\t%s\t-\n", cli.ShortDigest(b.Digest), cli.FormatLocalTime(b.Added), b.Sites, b.Site, b.Reason)
+	}
+	if text := list.ExplainUnknownRuns(); text != "" {
+		fmt.Fprintln(w, text)
 	}
 	if text := list.Indirect.DescribeConfirmations(); text != "" {
 		fmt.Fprintln(w, text)

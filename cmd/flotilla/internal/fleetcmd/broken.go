@@ -66,7 +66,13 @@ one tag or image.`,
 			if rollback {
 				return rollBackTags(c, &r, list, confirm, asJSON)
 			}
-			return cli.PrintResult(c, asJSON, list, printBrokenWithAdvice)
+
+			err = cli.PrintResult(c, asJSON, list, printBrokenWithAdvice)
+			if !asJSON && hasLostBlobs(c.Context(), &r, list) {
+				fmt.Fprintln(c.OutOrStdout(),
+					"flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
+			}
+			return err
 		},
 	}
 	r.AddFlags(c)
@@ -74,6 +80,15 @@ one tag or image.`,
 	c.Flags().BoolVar(&rollback, "rollback", false, "roll back the broken tags to their last complete images")
 	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
+}
+
+// hasLostBlobs asks the status if list is empty, because that also counts the lost blobs of deleted images.
+func hasLostBlobs(ctx context.Context, r *cli.Remote, list admin.BrokenList) bool {
+	if len(list.Images) > 0 {
+		return slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms })
+	}
+	status, _ := r.Client().Status(ctx) // the account may not see the status
+	return status.Copies.Lost > 0
 }
 
 // warnOfBucketLosses names the remedy that comes before those of the list.
@@ -178,9 +193,6 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	}
 	if moves := slices.Concat(list.GroupRollbacks()...); len(moves) > 0 {
 		fmt.Fprintf(out, "Add --rollback to roll back %s.\n", cli.Pluralize(len(moves), "tag"))
-	}
-	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
-		fmt.Fprintln(out, "If flotilla status reports lost blobs, it counts each until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
 	}
 	return nil
 }

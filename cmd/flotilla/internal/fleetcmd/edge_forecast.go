@@ -22,7 +22,7 @@ func edgeForecastCommand() *cobra.Command {
 		Use:   "forecast IMAGE...",
 		Short: "Estimate how much the sites will download for new images, before you release them",
 		Long: `Estimate how much the sites will download for new images: per site, in total, and compared with
-their --budget and --rate. Sites with the same current images share a row. FULL SIZE is the size
+their --budget and --rate. Sites with the same current images share a row. NEW LAYERS is the size
 of the layers that a site does not have yet, and DOWNLOAD what it transfers with deltas. Name all
 images of a release, because a shared layer is downloaded once. Layers that would be downloaded
 in full are listed with the reason.
@@ -70,7 +70,7 @@ a pin, all sites that may pull the repository are included.`,
 func printForecast(out io.Writer, forecast admin.Forecast) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(forecast.Groups) > 0 {
-		fmt.Fprintln(w, "SITES\tCURRENT\tFULL SIZE\tDOWNLOAD\tBUDGET AND TIME")
+		fmt.Fprintln(w, "SITES\tCURRENT\tNEW LAYERS\tDOWNLOAD\tBUDGET AND TIME")
 	}
 	for _, g := range forecast.Groups {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", describeGroupSites(g), describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes)+describeWaitingBytes(g.WaitingBytes), describeLimits(g.ForecastLimits, "-"))

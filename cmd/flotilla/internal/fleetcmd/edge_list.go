@@ -295,6 +295,12 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	if len(s.Listed) == 0 {
 		return nil
 	}
+	return printSiteTags(out, s)
+}
+
+// printSiteTags prints the table of a site's desired tags.
+func printSiteTags(out io.Writer, s admin.SiteDetails) error {
+	report := s.Report
 	incomplete := map[sitelist.Name]sitelist.IncompleteImage{}
 	for _, image := range report.Incomplete {
 		incomplete[sitelist.Name{Repo: image.Repo, Tag: image.Tag}] = image
@@ -302,27 +308,22 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	isCurrent := !s.Outdated && report.Current == s.List
 	hasCheckedAll := len(incomplete) > 0 || report.Reason == sitelist.ReasonStaged
 	isItemized := s.State != admin.SiteCloned && isCurrent && hasCheckedAll && len(incomplete) == report.IncompleteCount
-	fmt.Fprintln(w, "\nTAG\tDESIRED DIGEST\tPLATFORMS\tAT THE SITE")
+
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "\nTAG\tSERVES\tDESIRED\tPLATFORMS\tSTATE")
 	for _, image := range s.Listed {
+		version := s.Versions[image.Name().String()].ListedVersion
+		desired := cli.ShortDigest(image.Digest)
+		serves := describeLastServed(s, image.Name())
 		state := "unknown"
 		if lacking, ok := incomplete[image.Name()]; ok && isCurrent {
-			state = "no"
-			if lacking.MissingBytes > 0 {
-				state += ", " + cli.FormatSize(lacking.MissingBytes) + " missing"
-			}
-			state = strings.TrimSuffix(state+"; "+describeWait(lacking), "; ")
+			state = describeIncomplete(lacking)
 		} else if s.Complete || isItemized {
-			state = "yes"
+			state = "in sync"
+			serves = cmp.Or(version, desired)
 		}
-		versions, hasVersions := s.Versions[image.Name().String()]
-		switch {
-		case state == "yes":
-		case hasVersions && isCurrent && incomplete[image.Name()].Reason == sitelist.ReasonStaged:
-			state = fmt.Sprintf("serves %s; %s is staged", versions.DescribeServed(), versions.DescribeListed())
-		case versions.ServedVersion != "":
-			state += formatLastServed(versions.Served, s.State) + fmt.Sprintf(" (%s, desired %s)", versions.DescribeServed(), versions.DescribeListed())
-		default:
-			state += formatLastServed(s.LastServed[image.Name().String()], s.State)
+		if version != "" {
+			desired = version + " (" + desired + ")"
 		}
 		if run := s.Runs[image.Name().String()]; run != "" {
 			state += "; pods: " + string(run)
@@ -331,10 +332,37 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		if slices.Contains(s.Sparse, image.Name()) {
 			platforms = "those at the centre"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), platforms), state)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", image.Name(), serves, desired, cmp.Or(strings.Join(image.Platforms, ","), platforms), state)
 	}
 	if len(s.Sparse) > 0 {
 		fmt.Fprintf(w, "\nSome platforms of %s are missing at the centre, and so at the site: push them, or pin only the available ones with --platform.\n", cli.Pluralize(len(s.Sparse), "tag"))
 	}
 	return w.Flush()
+}
+
+// describeLastServed names the image that a tag had at the site's last report.
+func describeLastServed(s admin.SiteDetails, name sitelist.Name) string {
+	tag, hasVersions := s.Versions[name.String()]
+	if !hasVersions { // an attachment
+		tag.Served = s.LastServed[name.String()]
+		tag.Unknown = tag.Served == ""
+	}
+
+	// Only a staged site cannot have switched since its report.
+	if tag.Served == "" || s.State == admin.SiteStaged {
+		return tag.DescribeServed()
+	}
+	return tag.DescribeServed() + " (as last reported)"
+}
+
+func describeIncomplete(image sitelist.IncompleteImage) string {
+	if image.Reason == sitelist.ReasonStaged {
+		return describeWait(image)
+	}
+
+	text := "out of sync"
+	if image.MissingBytes > 0 {
+		text += ", " + cli.FormatSize(image.MissingBytes) + " missing"
+	}
+	return strings.TrimSuffix(text+"; "+describeWait(image), "; ")
 }

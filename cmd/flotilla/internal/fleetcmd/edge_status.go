@@ -103,7 +103,7 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		if s.State == admin.EdgeStaged {
 			fmt.Fprintln(w, "These images are downloaded, but are not served until the site is resumed:")
 		}
-		fmt.Fprintln(w, "INCOMPLETE\tDESIRED DIGEST\tLEFT TO DOWNLOAD\tREASON")
+		fmt.Fprintln(w, "TAG\tDESIRED DIGEST\tLEFT TO DOWNLOAD\tREASON")
 	}
 	for _, image := range s.Report.Incomplete {
 		missing := "-"

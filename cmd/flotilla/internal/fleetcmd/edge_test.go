@@ -50,7 +50,7 @@ func TestAnOutdatedReportShowsOnlyWhatWasLastServed(t *testing.T) {
 	site := admin.SiteDetails{Listed: []sitelist.Image{{Repo: "app", Tag: "v1"}, {Repo: "app", Tag: "v2"}}, LastServed: map[string]digest.Digest{"app:v2": digest.FromString("bad")}}
 	site.Outdated, site.Report = true, sitelist.Report{IncompleteCount: 1, Incomplete: []sitelist.IncompleteImage{{Repo: "app", Tag: "v1"}}}
 	var out strings.Builder
-	if err := printSiteDetails(&out, site); err != nil || strings.Contains(out.String(), "yes") || !strings.Contains(out.String(), "unknown; served "+admin.ShortDigest(digest.FromString("bad"))+" at its last report") {
+	if err := printSiteDetails(&out, site); err != nil || strings.Contains(out.String(), "in sync") || !strings.Contains(out.String(), admin.ShortDigest(digest.FromString("bad"))+" (as last reported)") {
 		t.Errorf("error %v:\n%s", err, &out)
 	}
 }

@@ -83,7 +83,7 @@ func fetchUsage(ctx context.Context, mesh *client.Client, query admin.UsageQuery
 
 func printUsage(out io.Writer, report admin.UsageReport) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SITE\tMETERED\tPINS\tPULLS\tPOLLS\tUNMETERED\tUNKNOWN DAYS\tKNOWN UNTIL\tDETAILS")
+	fmt.Fprintln(w, "SITE\tMETERED\tOF WHICH PINS\tPULLS\tPOLLS\tUNMETERED\tUNKNOWN DAYS\tKNOWN UNTIL\tDETAILS")
 	byRepo := map[string]int64{}
 	for _, s := range report.Sites {
 		sizes := []string{"unknown", "-", "-", "-", "unknown"}

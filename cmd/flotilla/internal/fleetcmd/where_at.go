@@ -71,9 +71,9 @@ func (a *siteWait) runAt(c *cobra.Command, r *cli.Remote, image frame.ImageName,
 	if a.needsRunning {
 		counts, verb = ran, "have run"
 	}
-	if required := a.requiredSites(len(found.Sites)); counts[admin.LogbookYes] < required {
-		return fmt.Errorf("sites that are known to %s %s at that time: %d of %d; required by --percent: %d",
-			verb, image, counts[admin.LogbookYes], len(found.Sites), required)
+	if total := len(found.Sites); counts[admin.LogbookYes] < a.requiredSites(total) {
+		return fmt.Errorf("sites that are known to %s %s at that time: %d of %d%s",
+			verb, image, counts[admin.LogbookYes], total, a.describeRequired(total))
 	}
 	return nil
 }
@@ -115,8 +115,11 @@ func printImageAtTime(out io.Writer, found admin.ImageAtTime) error {
 	}
 
 	served, _ := countAnswers(found.Sites)
-	_, err := fmt.Fprintf(out, "served at %d of %s; unknown at %d\n",
-		served[admin.LogbookYes], cli.Pluralize(len(found.Sites), "site"), served[admin.LogbookUnknown])
+	summary := fmt.Sprintf("served at %d of %s", served[admin.LogbookYes], cli.Pluralize(len(found.Sites), "site"))
+	if n := served[admin.LogbookUnknown]; n > 0 {
+		summary += fmt.Sprint("; unknown at ", n)
+	}
+	_, err := fmt.Fprintln(out, summary)
 	return err
 }
 
@@ -138,6 +141,9 @@ func explainSiteAtTime(s admin.SiteAtTime, at time.Time) string {
 	}
 	if !s.KnownUntil.IsZero() && !at.Before(s.KnownUntil) {
 		notes = append(notes, "its log ends at "+formatSecond(s.KnownUntil))
+	}
+	if s.Ran == admin.LogbookUnknown && s.Served != admin.LogbookUnknown {
+		notes = append(notes, "no complete report from a mirror agent at that time")
 	}
 	if s.Condition != "" {
 		notes = append(notes, s.DescribeCondition())

@@ -67,6 +67,14 @@ func (a *siteWait) requiredSites(total int) int {
 	return max(1, int(math.Ceil(a.percent*float64(total)/100-roundingError)))
 }
 
+// describeRequired returns a clause such as "; --percent 95 needs 2", or "" if all sites are required by default.
+func (a *siteWait) describeRequired(total int) string {
+	if a.percent == 100 {
+		return ""
+	}
+	return fmt.Sprintf("; --percent %v needs %d", a.percent, a.requiredSites(total))
+}
+
 // run implements where --site. It prints the last response even if too few sites serve the image.
 func (a *siteWait) run(c *cobra.Command, r *cli.Remote, image frame.ImageName, wait time.Duration, asJSON bool) error {
 	found, err := a.waitForImage(c.Context(), r, image, wait)
@@ -98,7 +106,6 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 		}
 		if err == nil {
 			found = now
-			required := a.requiredSites(found.Sites)
 			ready, what := found.Complete, "complete"
 			if a.countsStaged {
 				ready += found.Staged
@@ -108,10 +115,10 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 				ready = found.Running
 				what = "running"
 			}
-			if ready >= required {
+			if ready >= a.requiredSites(found.Sites) {
 				return found, nil
 			}
-			err = fmt.Errorf("%s is %s at %d of %s; sites required by --percent: %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
+			err = fmt.Errorf("%s is %s at %d of %s%s", image, what, ready, cli.Pluralize(found.Sites, "site"), a.describeRequired(found.Sites))
 			if a.isOutOfReach(found) {
 				return found, fmt.Errorf("%w; %s", err, explainUnlisted(found))
 			}

@@ -38,3 +38,14 @@ func TestUncheckedBlockRulesNothingOut(t *testing.T) {
 		t.Errorf("an answer without places prints %q, %v, want unknown under RUNNING AT", out.String(), err)
 	}
 }
+
+func TestWhereAtExplainsOnlyWhatIsUnknown(t *testing.T) {
+	t.Parallel()
+	found := admin.ImageAtTime{Sites: []admin.SiteAtTime{{Served: admin.LogbookYes, Ran: admin.LogbookUnknown}}}
+	const want = "no complete report from a mirror agent at that time\nserved at 1 of 1 site\n"
+
+	var out strings.Builder
+	if err := printImageAtTime(&out, found); err != nil || !strings.HasSuffix(out.String(), want) {
+		t.Errorf("a site without an agent prints %q, %v, want the ending %q", &out, err, want)
+	}
+}

@@ -27,7 +27,7 @@ func GCCommand() *cobra.Command {
 		Short: "Run garbage collection now, or list what it would delete",
 		Long: `Delete unused data. The mesh collects garbage automatically while it is in use: a
 repository drops a blob that no manifest has needed for a day, and the blob is deleted
-once nothing has referred to it or used it for a day. This command starts a round now,
+once nothing refers to it, and nothing has used it for a day. This command starts a round now,
 and shows what is deleted now and later. With --dry-run it lists what a round would
 delete, and why.
 
@@ -87,23 +87,39 @@ func collectGarbage(c *cobra.Command, r *cli.Remote, asJSON bool) error {
 	return printGarbageWithUntagged(c, r, asJSON, g, func(out io.Writer, g admin.Garbage) error { return printCollected(c, out, g) })
 }
 
-func printCollected(c *cobra.Command, out io.Writer, g admin.Garbage) error {
-	names := 0
-	copies := 0
-	bytes := int64(0)
+// describeCollected says what a round of garbage collection deletes.
+func describeCollected(g admin.Garbage) string {
+	if len(g.Entries) == 0 {
+		return "nothing to delete now"
+	}
+
+	counts := map[string]int{}
+	var bytes int64
 	for _, e := range g.Entries {
+		counts[e.Kind]++
 		if e.Kind == "bytes" {
-			copies++
 			bytes += max(e.Size, 0)
-		} else {
-			names++
 		}
 	}
-	least := ""
-	if g.More {
-		least = "at least "
+
+	var parts []string
+	if n := counts["bytes"]; n > 0 {
+		parts = append(parts, cli.Pluralize(n, "unused blob")+" ("+cli.FormatSize(bytes)+")")
 	}
-	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, cli.Pluralize(copies, "stored blob"), cli.FormatSize(bytes), cli.Pluralize(names, "name"))
+	if n := counts["link"]; n > 0 {
+		parts = append(parts, cli.Pluralize(n, "unused blob link"))
+	}
+	if n := counts["manifest"]; n > 0 {
+		parts = append(parts, cli.Pluralize(n, "untagged manifest"))
+	}
+	if g.More {
+		return "deleting at least " + strings.Join(parts, ", ")
+	}
+	return "deleting " + strings.Join(parts, ", ")
+}
+
+func printCollected(c *cobra.Command, out io.Writer, g admin.Garbage) error {
+	fmt.Fprintln(out, describeCollected(g))
 	printPendingGarbage(out, g)
 	if g.LaterBytes > 0 {
 		fmt.Fprintln(out, "to delete them now, use", cli.FormatCommand(c, "gc --deleted"))

@@ -43,7 +43,7 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 	}))
 	defer srv.Close()
 	for _, row := range []struct{ args, says, fails, sends string }{
-		{"", "deleting 2 stored blobs (4.0 MiB) and 1 name that nothing uses\nup to 7.0 MiB of deleted images", "", "POST /flotilla/v1/gc"},
+		{"", "deleting 2 unused blobs (4.0 MiB), 1 unused blob link\nup to 7.0 MiB of deleted images", "", "POST /flotilla/v1/gc"},
 		{"", "flotilla gc --deleted --server " + srv.URL + " --secret-file ''\n", "", "POST /flotilla/v1/gc"},
 		{"--deleted", "Up to 7.0 MiB", "add --yes", "GET /flotilla/v1/gc?n=0"},
 		{"--deleted --yes", "unlinked 4 blobs from repositories; 2.0 MiB freed on all disks in total\nnot finished at ship", "", "POST /flotilla/v1/gc?deleted="},
@@ -63,6 +63,18 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 		}
 		if !strings.Contains(out.String(), row.says) || (err == nil) != (row.fails == "") || (err != nil && !strings.Contains(err.Error(), row.fails)) || last != row.sends {
 			t.Errorf("gc %s: error %v, asked %q, says\n%s", row.args, err, asked, out.String())
+		}
+	}
+}
+
+func TestGCNamesOnlyWhatItDeletes(t *testing.T) {
+	t.Parallel()
+	for want, g := range map[string]admin.Garbage{
+		"nothing to delete now":                 {},
+		"deleting at least 1 untagged manifest": {Entries: []admin.GarbageEntry{{Kind: "manifest"}}, More: true},
+	} {
+		if got := describeCollected(g); got != want {
+			t.Errorf("the garbage %+v is described as %q, want %q", g, got, want)
 		}
 	}
 }

@@ -26,8 +26,8 @@ func SpaceCommand() *cobra.Command {
 		Long: `Show the repositories that you have permission to list, largest first, and the quotas
 of those that you may push to. SIZE counts each blob once per repository, whatever the
 number of copies. UNTAGGED SIZE is the part that no tagged image needs. Platforms of an
-index and attachments of an image are not untagged images. RECLAIMABLE is not part of SIZE:
-it is what deleted images and unfinished pushes leave to garbage collection.
+index and attachments of an image are not untagged images. DELETED, NOT YET FREED is not
+part of SIZE: it is what deleted images and unfinished pushes leave to garbage collection.
 EARLIER RELEASES is the part of SIZE that pins keep for rollbacks; the setting
 keep-releases limits it.
 
@@ -85,7 +85,7 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 		rows = append(rows, admin.RepositorySpace{Repository: "TOTAL", Space: list.Total(), EarlierReleases: kept})
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprint(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tRECLAIMABLE")
+	fmt.Fprint(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tDELETED, NOT YET FREED")
 	if kept.Images > 0 {
 		fmt.Fprint(w, "\tEARLIER RELEASES")
 	}

@@ -35,9 +35,9 @@ The command fails (exit code 1) unless the health is ok, which means:
 "ok, but degraded" means that members are down, or that blobs lack copies. The exit
 code is then 0, and the JSON has "health": "ok" and "degraded": true.
 
-PLACEMENT WEIGHT sets a node's share of the blobs (--weight). FEATURE LEVEL is the newest
-metadata format that a node supports; a new feature needs it on all nodes. PEER ADDRESS
-is for other nodes, not for clients.
+SHARE is a node's part of the total --weight, by which the mesh divides the blobs.
+FEATURE LEVEL is the newest metadata format that a node supports; a new feature needs it
+on all nodes. PEER ADDRESS is for other nodes, not for clients.
 
 In a mesh with several zones, a table shows for each zone whether the mesh stays writable
 if the zone fails, how many blobs exist only in that zone, and how many Raft log entries
@@ -186,7 +186,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	printBucket(out, s.Bucket)
 	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tPLACEMENT WEIGHT\tFREE\tVERSION\tFEATURE LEVEL\tPEER ADDRESS\tID")
+	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tSHARE\tFREE\tVERSION\tFEATURE LEVEL\tPEER ADDRESS\tID")
 	for _, m := range s.Members {
 		state := m.State
 		if m.Standing != "in" {
@@ -204,7 +204,8 @@ func printStatus(out io.Writer, s admin.Status) error {
 			version = m.Version
 			level = strconv.Itoa(int(m.Level))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			m.Name, m.Zone, role, state, formatShare(m, s.Members), free, version, level, m.Address, m.ID)
 	}
 	if err := w.Flush(); err != nil { // so that the next table gets its own column widths
 		return err
@@ -223,6 +224,21 @@ func printStatus(out io.Writer, s admin.Status) error {
 		return err
 	}
 	return printTransfers(out, s)
+}
+
+// formatShare returns the part of m in the weight of the members that receive blobs.
+func formatShare(m admin.MemberStatus, members []admin.MemberStatus) string {
+	if m.Standing != "in" || m.Weight == 0 {
+		return admin.FormatPercent(0)
+	}
+
+	var total float64
+	for _, other := range members {
+		if other.Standing == "in" {
+			total += float64(other.Weight)
+		}
+	}
+	return admin.FormatPercent(100 * float64(m.Weight) / total)
 }
 
 // describeTraffic returns the caption of the table of traffic.

@@ -64,11 +64,11 @@ votes    3 voters, quorum 2; 1 down; read-only if one more voter fails
 copies   2 of each blob desired; only 1 stored until you add 1 more storage node
 disk     150 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
 
-NAME  ZONE  ROLE       STATE         PLACEMENT WEIGHT  FREE     VERSION  FEATURE LEVEL  PEER ADDRESS  ID
-a     z     leader     up            5 GiB             3.0 GiB  v1       5              a:1           1
-b     z     voter      up, draining  5 GiB             2.0 GiB  v2       6              b:1           2
-c     z     voter      down, out     5 GiB             ?        ?        ?              c:1           3
-d     z     non-voter  up, out       5 GiB             ?        ?        ?              d:1           4
+NAME  ZONE  ROLE       STATE         SHARE  FREE     VERSION  FEATURE LEVEL  PEER ADDRESS  ID
+a     z     leader     up            100 %  3.0 GiB  v1       5              a:1           1
+b     z     voter      up, draining  0 %    2.0 GiB  v2       6              b:1           2
+c     z     voter      down, out     0 %    ?        ?        ?              c:1           3
+d     z     non-voter  up, out       0 %    ?        ?        ?              d:1           4
 
 Traffic between zones since the nodes started:
 FROM  TO  PULL     PUSH     REPAIR   REBALANCE  SAVED BY DELTAS
@@ -289,6 +289,16 @@ func TestStatusFails(t *testing.T) {
 		err := clitest.Execute(t.Context(), StatusCommand(), append(args, "--server", url)...)
 		if err == nil || !strings.Contains(err.Error(), "n1 is not healthy: the disk is full") {
 			t.Errorf("status %q: error %v, want what is wrong", args, err)
+		}
+	}
+}
+
+func TestSharesFollowTheWeights(t *testing.T) {
+	t.Parallel()
+	members := []admin.MemberStatus{{Standing: "in", Weight: 100}, {Standing: "in", Weight: 200}, {Standing: "in"}}
+	for i, want := range []string{"33 %", "67 %", "0 %"} {
+		if got := formatShare(members[i], members); got != want {
+			t.Errorf("the weight %d of 300 has the share %q, want %q", members[i].Weight, got, want)
 		}
 	}
 }
