@@ -224,6 +224,55 @@ func TestRunningBlockedImageIsNeverOK(t *testing.T) {
 	})
 }
 
+func TestOwnBlockListDoesNotRuleOutUnidentifiedImages(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		a, good := startShopAgent(t, 1)
+		bad := newImage(101)
+		a.release(bad)
+		a.blockTill(bad.digest)
+		a.release(good)
+
+		const unknown = "unknown in this mesh"
+		for _, mesh := range []struct {
+			name string
+			*cluster
+			till string
+		}{{"the site", a.shop, a.nameImage("pos/till")}, {"the centre", a.cluster, a.nodes[0].Addr() + "/pos/till"}} {
+			ready := admin.ContainerReady
+			madeUp := digest.FromString("made up by an import")
+			pulled := admin.RunningImage{Name: mesh.till + ":stable", Digest: good.digest, State: ready}
+			system := admin.RunningImage{Name: strings.Replace(pulled.Name, "pos/till", "pos/dns", 1), Digest: madeUp, State: ready}
+
+			for _, row := range []struct {
+				name string
+				pods []admin.RunningImage
+				want string
+			}{
+				{"an import", []admin.RunningImage{{Name: pulled.Name, Digest: madeUp, State: ready}}, unknown},
+				{"an import of another repository", []admin.RunningImage{pulled, system}, "-"},
+				{"an import without a digest", []admin.RunningImage{{Name: pulled.Name, State: ready}}, unknown},
+				{"a pod that is pulling", []admin.RunningImage{{Name: pulled.Name, State: admin.ContainerUnready}}, "-"},
+				{"an import in a Job", []admin.RunningImage{pulled, {Name: pulled.Name, Digest: madeUp}}, unknown},
+				{"an import that has ended", []admin.RunningImage{{Name: pulled.Name, Digest: madeUp, Phase: admin.PodEnded}}, "-"},
+				{"a list without states", []admin.RunningImage{{Name: pulled.Name, Digest: good.digest}}, unknown},
+				{"no pods", nil, "-"},
+			} {
+				mesh.reportRunning(0, "till", row.pods...)
+				time.Sleep(10 * time.Second) // the last assessment expires
+
+				list, err := mesh.webhookClient(0).Blocks(t.Context())
+				failOnError(t, err)
+				here := list.Blocks[0].RunningAt
+				here.Unknown = 0 // counts sites
+				if here.String() != row.want {
+					t.Errorf("with %s at %s, the block runs at %q, want %q", row.name, mesh.name, here, row.want)
+				}
+			}
+		}
+	})
+}
+
 func TestCentreWarnsOfUnstoredImagesButNotOfReleases(t *testing.T) {
 	runWithShop(t, func(t *testing.T, a *shopAgent, last image) {
 		isQuiet := func() error {

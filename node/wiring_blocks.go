@@ -78,7 +78,10 @@ func (n *Node) openBlocks() *block.Service {
 		ReadManifest: n.readManifestBlob,
 		Fleet:        n.fleet,
 		ListReceived: n.siteLedger.ListBlocks,
-		ListRunning:  func(ctx context.Context) ([]admin.RunningImageStatus, bool) { return n.machines.ListBlocked(ctx) },
+		ListRunning: func(ctx context.Context) ([]admin.RunningImageStatus, block.UnknownRuns) {
+			return n.machines.ListBlocked(ctx)
+		},
+		ListFollowedRepos: n.siteLedger.FollowedRepositories,
 		FindRollbacks: func(ctx context.Context, change *admin.BlockChange) error {
 			if err := n.newBrokenImageService().FindRollbacks(ctx, change); err != nil {
 				return err

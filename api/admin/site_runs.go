@@ -76,7 +76,8 @@ type BlockRuns struct {
 	Here     bool     `json:"here,omitempty"`
 	Machines []string `json:"machines,omitempty"`
 	Pods     []string `json:"pods,omitempty"` // see RunningImageStatus.Pods
-	// UnknownHere says that a machine of this mesh's own clusters is silent, and may run it.
+	// UnknownHere says that a machine of this mesh's own clusters may run it: it is silent, or runs an imported image
+	// of that repository.
 	UnknownHere bool `json:"unknownHere,omitempty"`
 }
 

@@ -26,8 +26,10 @@ type Config struct {
 	Members      *Confirmations
 	// ListReceived returns the blocks that site lists have brought. They change only with Settings.
 	ListReceived func() ([]admin.Block, error)
-	// ListRunning returns the blocked images that the mesh's own machines run. isPartial says that others may run.
-	ListRunning func(ctx context.Context) (_ []admin.RunningImageStatus, isPartial bool)
+	// ListRunning returns the blocked images that the mesh's own machines run, and which others they may run.
+	ListRunning func(ctx context.Context) ([]admin.RunningImageStatus, UnknownRuns)
+	// ListFollowedRepos returns the repositories on the list that this mesh has from its centre.
+	ListFollowedRepos func() map[string]bool
 	// ReceivedRevision returns a log entry by which the mesh had all blocks of ListReceived.
 	ReceivedRevision func() uint64
 	// FindRollbacks fills in the image to which each tag of a new block can return.

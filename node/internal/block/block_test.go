@@ -62,7 +62,7 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 		now := time.Now()
 		f := &fixture{T: t, types: types, images: map[string]digest.Digest{}}
 		f.Service = New(Config{
-			ListRunning: func(context.Context) ([]admin.RunningImageStatus, bool) { return nil, false },
+			ListRunning: func(context.Context) ([]admin.RunningImageStatus, UnknownRuns) { return nil, UnknownRuns{} },
 			Catalog:     catalog, Settings: api.Settings(catalog), Fleet: &f.fleet, Log: slog.New(slog.DiscardHandler),
 			Members: &Confirmations{
 				ListOthers: func() ([]metadata.Member, []string) { return []metadata.Member{{ID: "2", Name: "n2"}}, []string{"2"} },

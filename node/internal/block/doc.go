@@ -8,6 +8,7 @@
 //	lost.go      blocks that sites keep after this mesh has lost them in a restore
 //	members.go   the members that have not confirmed a withdrawal, also of a name
 //	status.go    the list, and the members and sites that have not confirmed
+//	unknown_runs.go  the blocks whose images may run here although no report names them
 //
 // Blocks are settings, so backups have them. They are no section of the configuration document, because an older
 // document would lift them.

@@ -51,10 +51,8 @@ func (s *Service) addOwnMachines(ctx context.Context, blocks []admin.Block) {
 	if len(blocks) == 0 {
 		return
 	}
-	images, isPartial := s.cfg.ListRunning(ctx)
-	for i := range blocks {
-		blocks[i].RunningAt.UnknownHere = isPartial
-	}
+	images, unknown := s.cfg.ListRunning(ctx)
+	s.markUnknownRuns(blocks, unknown)
 
 	for _, image := range images {
 		for i := range blocks {

@@ -13,8 +13,8 @@ import (
 
 func TestBlockNamesTheMachinesThatRunAnyOfItsManifests(t *testing.T) {
 	for running, want := range map[digest.Digest][]string{"index": {"m"}, "arm": {"m"}, "other": nil} {
-		s := New(Config{ListRunning: func(context.Context) ([]admin.RunningImageStatus, bool) {
-			return []admin.RunningImageStatus{{Blocked: running, Machines: []string{"m"}}}, false
+		s := New(Config{ListRunning: func(context.Context) ([]admin.RunningImageStatus, UnknownRuns) {
+			return []admin.RunningImageStatus{{Blocked: running, Machines: []string{"m"}}}, UnknownRuns{}
 		}})
 		blocks := []admin.Block{{Block: sitelist.Block{Digest: "index", Parts: []digest.Digest{"amd", "arm"}}}}
 
@@ -27,11 +27,11 @@ func TestBlockNamesTheMachinesThatRunAnyOfItsManifests(t *testing.T) {
 }
 
 func TestEachBlockNamesEachOfItsMachinesOnce(t *testing.T) {
-	s := New(Config{ListRunning: func(context.Context) ([]admin.RunningImageStatus, bool) {
+	s := New(Config{ListRunning: func(context.Context) ([]admin.RunningImageStatus, UnknownRuns) {
 		return []admin.RunningImageStatus{
 			{Blocked: "amd", Machines: []string{"c", "b"}},
 			{Blocked: "arm", Machines: []string{"b", "a"}},
-		}, false
+		}, UnknownRuns{}
 	}})
 	blocks := []admin.Block{
 		{Block: sitelist.Block{Digest: "arm64"}},

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -49,11 +50,11 @@ type countedImage struct {
 }
 
 // assess compares the reports of all members with the union, the links and the live copies.
-func (s *Service) assess(ctx context.Context) (list admin.MachineList, isPartial bool, _ error) {
+func (s *Service) assess(ctx context.Context) (list admin.MachineList, unknown block.UnknownRuns, _ error) {
 	view := s.gatherReports(ctx)
 	u, err := s.currentUnion()
 	if err != nil {
-		return list, false, err
+		return list, unknown, err
 	}
 	reports := slices.SortedFunc(maps.Values(view.reports), (*report).compare)
 	list = listMachines(reports, s.cfg.Now())
@@ -75,7 +76,7 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, isPartial
 	}
 	causes, isPending, err := resolver.findCauses(ctx, images, u, view.failures)
 	if err != nil {
-		return list, false, err
+		return list, unknown, err
 	}
 
 	for _, one := range images {
@@ -102,7 +103,7 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, isPartial
 			cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Account, b.Account))
 	})
 	list.Summary.Images, list.Images = len(list.Images), list.Images[:min(len(list.Images), maxListed)]
-	return list, known.isPartial, nil
+	return list, resolver.findUnknownRuns(ctx, known), nil
 }
 
 // selectNeeded returns the reports without their blocked images, and without those of pods that have ended.

@@ -8,7 +8,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // Container is an image of one machine's report.
@@ -54,8 +56,7 @@ func (s *Service) ListContainers(ctx context.Context) (containers Containers, ha
 	containers.AwaitsAgents = knowsNothing || (known.isPartial && s.isStarting())
 
 	for _, r := range known.fresh {
-		// An agent's own pod has a state, so only an older agent that cannot list the pods tells none.
-		tellsStates := slices.ContainsFunc(r.images, func(one reportedImage) bool { return one.State != "" })
+		tellsStates := r.tellsStates()
 		for _, one := range r.images {
 			if one.Refusal != "" || one.hasEnded() {
 				continue
@@ -68,9 +69,7 @@ func (s *Service) ListContainers(ctx context.Context) (containers Containers, ha
 			if !tellsStates || one.State != "" {
 				containers.All = append(containers.All, c)
 			}
-
-			// Without a digest, the image may not have been pulled yet.
-			if found.evidence == Assumed && cmp.Or(one.Digest, one.AliasDigest) != "" {
+			if one.isImported(found) {
 				containers.Imported = append(containers.Imported, c)
 			}
 		}
@@ -85,6 +84,39 @@ func (s *Service) ListContainers(ctx context.Context) (containers Containers, ha
 		backoff.Wake(s.statusWanted)
 	}
 	return containers, true
+}
+
+// tellsStates reports whether any image of r has a state. An agent's own pod has one, so only an older agent that cannot
+// list the pods tells none.
+func (r *report) tellsStates() bool {
+	return slices.ContainsFunc(r.images, func(one reportedImage) bool { return one.State != "" })
+}
+
+// isImported reports whether the container runs an image that the mesh cannot identify. found is its resolution.
+func (one reportedImage) isImported(found resolution) bool {
+	// Without a digest, the image may not have been pulled yet, unless the container is ready.
+	isOnMachine := cmp.Or(one.Digest, one.AliasDigest) != "" || one.State == admin.ContainerReady
+	return found.evidence == Assumed && isOnMachine
+}
+
+// findUnknownRuns returns what the reports leave open about blocked images. Silent machines count, as in selectBlocked.
+func (r resolver) findUnknownRuns(ctx context.Context, known knownMachines) block.UnknownRuns {
+	unknown := block.UnknownRuns{IsPartial: known.isPartial, ImportedRepos: map[string]bool{}}
+	for _, whole := range known.fresh {
+		hasPods := slices.ContainsFunc(whole.images, func(one reportedImage) bool { return one.Phase == "" })
+		if hasPods && !whole.tellsStates() {
+			unknown.IsPartial = true
+		}
+	}
+
+	for _, whole := range slices.Concat(known.fresh, known.stale) {
+		for _, one := range whole.images {
+			if one.Refusal == "" && !one.hasEnded() && one.isImported(r.resolve(ctx, one)) {
+				unknown.ImportedRepos[one.Repo] = true
+			}
+		}
+	}
+	return unknown
 }
 
 // isStarting reports whether the machines may not have had the time to report since this node started.

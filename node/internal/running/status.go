@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -22,11 +23,11 @@ const (
 
 // assessment is a result of Service.assess. It is immutable.
 type assessment struct {
-	list      admin.MachineList
-	isPartial bool // a machine is silent
-	err       error
-	began     time.Time
-	blocks    uint64 // Config.BlocksRevision when it began
+	list    admin.MachineList
+	unknown block.UnknownRuns
+	err     error
+	began   time.Time
+	blocks  uint64 // Config.BlocksRevision when it began
 }
 
 // Run makes the assessments that other methods ask for, until ctx ends.
@@ -39,7 +40,7 @@ func (s *Service) Run(ctx context.Context) {
 		}
 		next := assessment{began: time.Now(), blocks: s.cfg.BlocksRevision()}
 		limited, cancel := context.WithTimeout(ctx, assessTimeout)
-		next.list, next.isPartial, next.err = s.assess(limited)
+		next.list, next.unknown, next.err = s.assess(limited)
 		cancel()
 		select {
 		case <-s.statusWanted: // a caller that needs a newer one asks again
@@ -148,13 +149,16 @@ func BlockedWarnings(status admin.Status) []string {
 }
 
 // ListBlocked returns the running images that are blocked. If no new assessment is ready in time, it uses the last one.
-// isPartial says that others may run.
-func (s *Service) ListBlocked(ctx context.Context) (_ []admin.RunningImageStatus, isPartial bool) {
+// unknown says which others may run.
+func (s *Service) ListBlocked(ctx context.Context) (_ []admin.RunningImageStatus, unknown block.UnknownRuns) {
 	ctx, cancel := context.WithTimeout(ctx, summaryTimeout)
 	defer cancel()
 	a, isFresh := s.awaitAssessment(ctx, s.cfg.Interval/2)
 	blocked := slices.DeleteFunc(slices.Clone(a.list.Images), func(i admin.RunningImageStatus) bool { return i.Blocked == "" })
-	return blocked, a.isPartial || a.err != nil || !isFresh
+
+	unknown = a.unknown
+	unknown.IsPartial = unknown.IsPartial || a.err != nil || !isFresh
+	return blocked, unknown
 }
 
 // BypassWarnings returns the line of a status about machines that do not pull through the mesh.
