@@ -362,6 +362,53 @@ func TestRunningImageThatWaitsIsNotCalledAbsent(t *testing.T) {
 	})
 }
 
+func TestPinnedTagThatWaitsIsNotCalledAbsent(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.applyDocument(`anonymous: {pull: ["**"]}`)
+		l := newAgeLab(h.cluster)
+		h.newShopForAllRepositories()
+		operator := h.webhookClient(0)
+		l.publish("new")
+		waits := "names tags that wait for the minimum age: " + l.repo + ":new"
+		expectTexts := func(why, note string) {
+			t.Helper()
+			h.await("the reason of the site", func() error {
+				site, err := operator.Site(t.Context(), "shop-1")
+				if err == nil && (site.State != admin.SiteWaiting || !strings.HasSuffix(site.Why, why)) {
+					err = fmt.Errorf("it is %s, because %q; want it waiting, with %q", site.State, site.Why, why)
+				}
+				return err
+			})
+			status := fmt.Sprint(h.nodes[0].Status(t.Context()).Notes)
+			if !strings.Contains(status, note) || strings.Count(status, "pins for sites that") != 1 {
+				t.Errorf("the status has %q, want only %q about pins", status, note)
+			}
+		}
+
+		list := admin.SitePin{Site: "shop-1", List: "pods", Names: admin.NameList(l.repo + ":v\n" + l.repo + ":new\n")}
+		l.expectNoError(operator.AddSitePin(t.Context(), list))
+		expectTexts(waits, "pins for sites that wait for a minimum age: 1;")
+		_, err := operator.ExportBundle(t.Context(), admin.BundleRequest{Site: "shop-1"})
+		checkErrorText(t, "a strict export", err, waits)
+
+		list.Names += admin.NameList(l.repo + ":typo\n")
+		change, err := operator.AddSitePin(t.Context(), list)
+		both := "does not have: " + l.repo + ":typo, and " + strings.TrimPrefix(waits, "names ")
+		if err != nil || !strings.Contains(fmt.Sprint(change.Warnings), both) {
+			t.Errorf("a list with an absent tag gives the warnings %q, %v; want %q", change.Warnings, err, both)
+		}
+		expectTexts(both, "pins for sites that select no tag: 1;")
+
+		l.expectNoError(operator.RemoveSitePin(t.Context(), list))
+		for _, tag := range []string{"v", "new"} {
+			l.expectNoError(operator.AddSitePin(t.Context(), admin.SitePin{Site: "shop-1", Repo: l.repo, Tag: tag}))
+		}
+		expectTexts(waits, "pins for sites that wait for a minimum age: 1;")
+	})
+}
+
 func TestCommandsMakeNoFirstPull(t *testing.T) {
 	runAgeLab(t, 1, func(l *ageLab) {
 		expectRefusals := func() {

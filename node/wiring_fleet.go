@@ -52,6 +52,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		PatternResolver: n.mirror.PatternResolver,
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
+		IsTagWaiting:    n.mirror.IsTagWaiting,
 		LoadBlocks:      n.blocks.LoadSet,
 		ReadWithheld:    findings.ReadRepository,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},

@@ -199,3 +199,14 @@ func (m *Mirror) checkNoTagWaits(u *upstreamConfig) error {
 	}
 	return err
 }
+
+// IsTagWaiting reports whether a tag waits for the minimum age, and for nothing else. It reads only local state.
+func (m *Mirror) IsTagWaiting(repo, tag string) bool {
+	u := m.upstreams.Current().Lookup(repo)
+	if u == nil || !u.IsOnline() || u.MinAge == 0 {
+		return false
+	}
+
+	s, err := m.waiting.Find(waiting.Tag{Repo: repo, Name: tag})
+	return err == nil && s.Digest != "" && m.explainStop(s) == ""
+}

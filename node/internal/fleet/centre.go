@@ -59,6 +59,8 @@ type Config struct {
 	NotePull func(repo string, d digest.Digest)
 	// StoreLogbook is logbook.Archive.StoreEntries. It is required for inventories that have a logbook.
 	StoreLogbook func(ctx context.Context, site string, encoded []byte) (isStored bool, err error)
+	// IsTagWaiting reports whether a mirrored tag waits for the minimum age of its upstream.
+	IsTagWaiting func(repo, tag string) bool
 	// LoadBlocks returns the blocks in force, which change only with Settings.
 	LoadBlocks func() (block.Set, error)
 	// ReadWithheld returns a repository that no pin selects, so that its changes cost the sites nothing, or "".

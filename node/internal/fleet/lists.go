@@ -143,8 +143,21 @@ func (e *evaluation) pinsFor(s *site) (pins []*offer.Result) {
 }
 
 // listUnmatchedPins returns the pins that select no tag, or name an image that the centre lacks.
-func (e *evaluation) listUnmatchedPins() []*offer.Result {
-	return slices.DeleteFunc(slices.Clone(e.pins), func(p *offer.Result) bool { return p.Err != nil || (len(p.Repos) > 0 && len(p.Absent) == 0) })
+func (c *Centre) listUnmatchedPins(e *evaluation) (unmatched []*offer.Result) {
+	for _, p := range e.pins {
+		if p.Err == nil && (len(p.Repos) == 0 || len(p.Absent) > 0) {
+			unmatched = append(unmatched, c.separateTooNew(p))
+		}
+	}
+	return unmatched
+}
+
+// separateTooNew is no part of an evaluation, because a wait changes no list.
+func (c *Centre) separateTooNew(p *offer.Result) *offer.Result {
+	if c.cfg.IsTagWaiting == nil {
+		return p
+	}
+	return p.SeparateTooNew(c.cfg.IsTagWaiting)
 }
 
 // describeUnmatchedPins returns a line for each of the unmatched pins that is for site s.
@@ -152,7 +165,7 @@ func describeUnmatchedPins(unmatched []*offer.Result, s *site) (lines []string) 
 	for _, p := range unmatched {
 		switch {
 		case !s.isSelectedBy(p.Selector()):
-		case len(p.Absent) > 0:
+		case len(p.Absent) > 0, len(p.TooNew) > 0:
 			lines = append(lines, p.DescribeAbsentImages())
 		default:
 			lines = append(lines, fmt.Sprintf("the pin %s selects no tag", p.SitePin))
@@ -178,10 +191,10 @@ func (c *Centre) DescribeUnmatchedPins(ctx context.Context, name string) ([]stri
 		return e.directives.BlocksImage(digest.Digest(d))
 	}
 	var unmatched []*offer.Result
-	for _, p := range e.listUnmatchedPins() {
+	for _, p := range c.listUnmatchedPins(e) {
 		rest := *p
 		rest.Absent = slices.DeleteFunc(slices.Clone(p.Absent), isBlocked)
-		if len(rest.Absent) > 0 || len(p.Absent) == 0 {
+		if len(rest.Absent) > 0 || len(p.TooNew) > 0 || len(p.Absent) == 0 {
 			unmatched = append(unmatched, &rest)
 		}
 	}

@@ -225,12 +225,15 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 	if err != nil {
 		return err
 	}
-	result := results[0]
+	result := k.c.separateTooNew(results[0])
 	if result.Err != nil {
 		return oci.ErrDenied.Because("%v", result.Err)
 	}
 	if len(result.Absent) > 0 {
-		plan.Warnf("%s; it fetches those of online upstreams, and the others must be pushed", result.DescribeAbsentImages())
+		const remedy = "the centre fetches those of online upstreams, after any minimum age, and the others must be pushed"
+		plan.Warnf("%s; %s", result.DescribeAbsentImages(), remedy)
+	} else if len(result.TooNew) > 0 {
+		plan.Warnf("%s; see flotilla upstream list", result.DescribeAbsentImages())
 	} else if len(result.Repos) == 0 && (p.List != "" || !resolve.WarnIfUnmatched(plan, p.Repo)) {
 		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later; pin an image without a tag by its digest", p)
 	}

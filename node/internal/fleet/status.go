@@ -69,7 +69,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 			views[i].isNamedHere = centre != "" && s.NamedAt == centre
 		}
 	})
-	unmatched := e.listUnmatchedPins()
+	unmatched := c.listUnmatchedPins(e)
 	awaited := c.selectAwaitedPins(unmatched)
 	identityHash := e.directives.Identity.Hash()
 	for i := range views {
@@ -94,7 +94,7 @@ func (c *Centre) selectAwaitedPins(unmatched []*offer.Result) []*offer.Result {
 	}
 	return slices.DeleteFunc(slices.Clone(unmatched), func(p *offer.Result) bool {
 		_, isMirrored := resolve(p.Repo)
-		return len(p.Absent) == 0 && !(isMirrored && isExact(p.SitePin))
+		return len(p.Absent) == 0 && len(p.TooNew) == 0 && !(isMirrored && isExact(p.SitePin))
 	})
 }
 
@@ -438,10 +438,32 @@ func (c *Centre) Warnings() (lines []string) {
 	if n := pauses[admin.PauseUnsupported]; n > 0 {
 		lines = append(lines, fmt.Sprintf("sites that ignore their pause: %d; flotilla edge list shows them; upgrade them", n))
 	}
-	if n := len(c.published.Load().evaluation.listUnmatchedPins()); n > 0 && len(counts) > 0 {
-		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; this includes image lists with a missing image; push the images, or correct the pins; flotilla edge list names them at complete and waiting sites", n))
+	if len(counts) > 0 {
+		lines = append(lines, c.listUnmatchedWarnings()...)
 	}
 	return slices.Concat(lines, c.listUseWarnings(), c.listPatternWarnings())
+}
+
+// listUnmatchedWarnings returns the lines about pins that lack an image.
+func (c *Centre) listUnmatchedWarnings() (lines []string) {
+	lacking, waiting := 0, 0
+	for _, p := range c.listUnmatchedPins(c.published.Load().evaluation) {
+		if len(p.TooNew) > 0 && len(p.Absent) == 0 {
+			waiting++
+		} else {
+			lacking++
+		}
+	}
+
+	if lacking > 0 {
+		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; this includes image lists with a missing image; "+
+			"push the images, or correct the pins; flotilla edge list names them at complete and waiting sites", lacking))
+	}
+	if waiting > 0 {
+		lines = append(lines, fmt.Sprintf("pins for sites that wait for a minimum age: %d; "+
+			"flotilla upstream list shows their tags", waiting))
+	}
+	return lines
 }
 
 // listPatternWarnings returns the lines about rights and pins that miss mirrored repositories.

@@ -25,6 +25,7 @@ type Result struct {
 	Pin
 	Repos   []Repository    // sorted by name, and none empty
 	Absent  []string        // the images that the pin names and the centre lacks, sorted
+	TooNew  []string        // the named tags that wait for a minimum age, sorted; only SeparateTooNew sets it
 	Sparse  []sitelist.Name // tags whose index lists images that the centre lacks, unless the pin names platforms
 	Waiting []sitelist.Name // tags of which the centre lacks a platform that the pin names
 	Err     error           // why the pin's sites get no list; Repos is nil then

@@ -3,6 +3,7 @@ package offer
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -52,8 +53,38 @@ func (p *Result) listAbsentImages() (absent []string) {
 	return absent
 }
 
-// DescribeAbsentImages returns a line that names the first of p.Absent.
+// SeparateTooNew returns a copy of p that has the tags which wait for a minimum age in TooNew, and not in Absent.
+func (p *Result) SeparateTooNew(isWaiting func(repo, tag string) bool) *Result {
+	separated := *p
+	for _, names := range p.named {
+		for _, name := range names {
+			_, isAbsent := slices.BinarySearch(p.Absent, name.String())
+			if isAbsent && name.Digest == "" && isWaiting(name.Repo, name.Tag) {
+				separated.TooNew = append(separated.TooNew, name.String())
+			}
+		}
+	}
+	if p.named == nil && len(p.Repos) == 0 && isWaiting(p.Repo, p.Tag) {
+		separated.TooNew = []string{p.Repo + ":" + p.Tag}
+	}
+	slices.Sort(separated.TooNew)
+
+	separated.Absent = slices.DeleteFunc(slices.Clone(p.Absent), func(name string) bool {
+		_, isTooNew := slices.BinarySearch(separated.TooNew, name)
+		return isTooNew
+	})
+	return &separated
+}
+
+// DescribeAbsentImages returns a line that names the first of p.Absent and of p.TooNew.
 func (p *Result) DescribeAbsentImages() string {
 	const maxNamed = 5
-	return fmt.Sprintf("the pin %s names images that the centre does not have: %s", p.SitePin, admin.AbbreviateNames(p.Absent, maxNamed))
+	var clauses []string
+	if len(p.Absent) > 0 {
+		clauses = append(clauses, "images that the centre does not have: "+admin.AbbreviateNames(p.Absent, maxNamed))
+	}
+	if len(p.TooNew) > 0 {
+		clauses = append(clauses, "tags that wait for the minimum age: "+admin.AbbreviateNames(p.TooNew, maxNamed))
+	}
+	return fmt.Sprintf("the pin %s names %s", p.SitePin, strings.Join(clauses, ", and "))
 }
