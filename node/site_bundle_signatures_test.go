@@ -25,7 +25,7 @@ type airGap struct {
 
 func newAirGap(t *testing.T, system registrytest.System) *airGap {
 	g := &airGap{t: t, centre: newCluster(t, 1), site: newCluster(t, 1)}
-	g.vendor = g.centre.outside(0, system, func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond })
+	g.vendor = g.centre.outside(0, system, func(u *admin.Upstream) { u.CheckAfter = time.Hour }) // no cached answer expires
 	g.name = g.vendor.Name("app")
 	g.repo = strings.ReplaceAll(g.vendor.Host, ":", "_") + "/" + g.name
 
@@ -157,6 +157,55 @@ func TestBundleHasSignaturesHoweverItSelectsMirroredImages(t *testing.T) {
 		moved := g.vendor.Image(g.name, "amd64", []int{600}, "selected")
 		g.carry("a tag that has moved", request, moved, g.signByTag(moved, "a"))
 		g.must(g.site.tagged(g.repo, "selected", moved.Digest))
+	})
+}
+
+func TestExportAsksTheUpstreamAgain(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		g := newAirGap(t, registrytest.Plain)
+		mirror := g.centre.nodes[0].mirror
+		image := g.vendor.Image(g.name, "amd64", []int{100}, "v1")
+
+		// A client that verifies signatures leaves a 404 and two lists in the caches.
+		g.pullTag("v1")
+		if _, _, err := mirror.Attachment(t.Context(), g.repo, dashed(image.Digest)+".sig"); !oci.IsManifestUnknown(err) {
+			t.Fatalf("the lookup of an absent signature gives %v, want that it is unknown", err)
+		}
+		_, _, err := mirror.Tags(t.Context(), g.repo)
+		g.must(err)
+		_, _, err = mirror.Referrers(t.Context(), g.repo, image.Digest)
+		g.must(err)
+		g.carry("a .sig tag after a pull", g.listOf(":v1"), g.signByTag(image, "a"))
+		g.carry("a referrer after a pull", g.listOf(":v1"), g.signByReferrer(image, "a"))
+
+		t.Log("the lookups of pins still use the caches")
+		g.vendor.Reset()
+		_, err = mirror.UpstreamTags(t.Context(), g.repo)
+		g.must(err)
+		_, err = mirror.UpstreamReferrers(t.Context(), g.repo, image.Digest)
+		g.must(err)
+		_, err = mirror.FetchManifest(t.Context(), g.repo, oci.Reference{Tag: "v1"})
+		g.must(err)
+		if requests := g.vendor.Counts().Requests; len(requests) > 0 {
+			t.Errorf("the lookups have cost %v, want no request", requests)
+		}
+
+		t.Log("one export lists the tags of a repository once")
+		var names string
+		for i := range 40 {
+			g.vendor.Image(g.name, "amd64", []int{300 + i}, fmt.Sprint("many", i))
+			names += string(g.listOf(fmt.Sprint(":many", i)).Names) + "\n"
+		}
+		g.vendor.Reset()
+		g.carry("many images", admin.BundleRequest{List: "images", Names: admin.NameList(names)})
+		if requests := g.vendor.Counts().Requests; requests["GET tags"] != 1 {
+			t.Errorf("the export has cost %v, want one list of tags", requests)
+		}
+
+		_, err = g.centre.webhookClient(0).ExportBundle(t.Context(), g.listOf(":late"))
+		checkErrorText(t, "the export of an absent tag", err, "would be empty")
+		g.carry("a tag that was absent", g.listOf(":late"), g.vendor.Image(g.name, "amd64", []int{400}, "late"))
 	})
 }
 

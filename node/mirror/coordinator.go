@@ -165,7 +165,7 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	if left := last.ttl - time.Since(last.at); left > 0 && !q.IsRecheck && o.m.canServeManifest(q.Repo, last.digest) {
 		return last.toResult(left), nil
 	}
-	flight := key
+	flight := q.flightKey(key)
 	if o.u.MinAge > 0 && !q.isPull() { // only a pull may be served a new tag
 		flight.name += " no pull"
 	}
@@ -220,7 +220,7 @@ func (o *upstreamClient) lookupWithStaleTimeout(ctx context.Context, lookup func
 // fetches the manifest by digest, which counts as one pull, and stores it.
 func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	key := reference{q.Repo, q.Reference}
-	if err := o.cachedFailure(ctx, key); err != nil {
+	if err := o.cachedFailure(ctx, q, key); err != nil {
 		return f, err
 	}
 	stored, hasQuorum := o.readTagAndCheckQuorum(ctx, q)
@@ -319,9 +319,13 @@ func (o *upstreamClient) shareLookup(
 }
 
 // cachedFailure returns the cached failure for key, or the back-off error. If it returns nil, the
-// upstream may be asked.
-func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error {
-	if err, known := o.failures.Get(o.scopedKey(ctx, key)); known {
+// upstream may be asked. A recheck drops a cached 404.
+func (o *upstreamClient) cachedFailure(ctx context.Context, q lookupRequest, key reference) error {
+	key = o.scopedKey(ctx, key)
+	err, isCached := o.failures.Get(key)
+	if q.IsRecheck && oci.IsManifestUnknown(err) {
+		o.failures.Remove(key)
+	} else if isCached {
 		return err
 	}
 	return o.backoffError()
@@ -401,7 +405,7 @@ func (o *upstreamClient) ensureManifestCached(ctx context.Context, q lookupReque
 func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest, d digest.Digest, hasQuorum, isUntagged bool) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
 	return o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
-		if err := o.cachedFailure(ctx, key); err != nil && !o.m.canServeManifest(q.Repo, d) {
+		if err := o.cachedFailure(ctx, q, key); err != nil && !o.m.canServeManifest(q.Repo, d) {
 			return f, err
 		}
 		f.Digest = d
@@ -425,7 +429,7 @@ func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest,
 func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
 	f, err := o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
-		if err := o.cachedFailure(ctx, key); err != nil {
+		if err := o.cachedFailure(ctx, q, key); err != nil {
 			return f, err
 		}
 		f.Digest = d

@@ -38,27 +38,30 @@ const (
 // cachedList is an upstream's last complete list, and when it arrived.
 type cachedList struct {
 	lookupResult
-	at time.Time
+	at        time.Time
+	recheckID string // of the request that fetched it
 }
 
 // lookupList fetches a list of tags or referrers, as the coordinator.
 func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
 	last, hasLast := o.lists.Get(o.scopedKey(ctx, key))
-	if hasLast && time.Since(last.at) < o.u.CheckAfter {
+	needsRecheck := q.IsRecheck && q.RecheckID != last.recheckID
+	if hasLast && !needsRecheck && time.Since(last.at) < o.u.CheckAfter {
 		return last.lookupResult, nil
 	}
 	var stop func()
 	switch {
-	case hasLast:
+	case hasLast && !q.IsRecheck: // the last list is of no use to a recheck, so that waits
 		ctx, stop = context.WithTimeout(ctx, listIdleTimeout)
 		defer stop()
 	case q.Listed:
 		ctx, stop = o.cancelWhenIdle(ctx)
 		defer stop()
 	}
-	f, err := o.lookups.Do(ctx, o.m.background, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
-		if err := o.cachedFailure(ctx, key); err != nil {
+	flight := o.scopedKey(ctx, q.flightKey(key))
+	f, err := o.lookups.Do(ctx, o.m.background, flight, listTimeout, func(ctx context.Context) (f lookupResult, err error) {
+		if err := o.cachedFailure(ctx, q, key); err != nil {
 			return f, err
 		}
 		if q.List == listReferrers {
@@ -75,7 +78,8 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 		}
 		o.recordResult(err)
 		if err == nil {
-			o.lists.PutSized(o.scopedKey(ctx, key), cachedList{f, time.Now()}, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
+			list := cachedList{f, time.Now(), q.RecheckID}
+			o.lists.PutSized(o.scopedKey(ctx, key), list, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
 		} else if !isUnavailable(err) && !isRateLimited(err) { // the repository is gone or forbidden
 			o.lists.Remove(o.scopedKey(ctx, key))
 		}

@@ -28,8 +28,10 @@ type lookupRequest struct {
 
 	// ChecksBlock turns an access check into the question whether an upstream mesh has blocked the manifest.
 	ChecksBlock bool `json:"checksBlock,omitempty"`
-	// IsRecheck makes the coordinator ask the upstream for a tag although its last answer has not expired.
+	// IsRecheck makes the coordinator ask the upstream although its last answer, or a 404, has not expired.
 	IsRecheck bool `json:"recheck,omitempty"`
+	// RecheckID is the same for all rechecks of one command, which may share their lists; see WithRecheck.
+	RecheckID string `json:"recheckID,omitempty"`
 	// IsNoPull is set if a command waits for the answer, so that it does not count as the first pull of a new tag.
 	IsNoPull bool `json:"noPull,omitempty"`
 

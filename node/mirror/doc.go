@@ -62,7 +62,7 @@
 //	tag_waiting_images.go  its old image stays whole, and the new one is fetched
 //	tag_waiting_end.go    the end of the wait, admissions, and what the status shows
 //	tag_recalled.go       a tag that a recall returns to an earlier image
-//	tag_recheck.go        checks a tag at its upstream now, for a command that waits for it
+//	tag_recheck.go        lookups that pass the caches, for an export or a command that waits for a tag
 //	tag_attachment.go     signature tags that the mesh lacks while the upstream fails
 //	tag_platforms.go      which platforms of an index are complete
 //	syncs.go              the admin API of syncs, which package syncs implements

@@ -299,7 +299,9 @@ func (m *Mirror) resolveManifest(ctx context.Context, repo string, ref oci.Refer
 			m.learnUpstreamBlock(ctx, u, q)
 		}
 	default:
-		f, err = m.askForManifest(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String()})
+		q := lookupRequest{Repo: repo, Name: name, Reference: ref.String()}
+		q.applyRecheck(ctx)
+		f, err = m.askForManifest(ctx, u, q)
 		if isUnavailable(err) && m.canServeManifest(repo, ref.Digest) {
 			f = lookupResult{Digest: ref.Digest}
 			err = nil
@@ -346,9 +348,10 @@ func (m *Mirror) isFresh(tag reference, last cachedTag) bool {
 // coordinator is available, it returns the mesh's copy with a warning.
 func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
+	q.applyRecheck(ctx)
 	isListed := m.isListed(u, key)
-	if !u.IsOnline() || isListed {
-		m.tagCache.Remove(key) // a client or a site list may have set the tag since
+	if !u.IsOnline() || isListed || q.IsRecheck {
+		m.tagCache.Remove(key) // a client, a site list or the upstream may have set the tag since
 	}
 	last, _ := m.tagCache.Get(key)
 	if q.IsNoPull && (last.IsUnset || (last.Warning != "" && last.stored == "")) {

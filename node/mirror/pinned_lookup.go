@@ -116,6 +116,7 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 	}
 	q.Name = name
 	q.Cause = CauseKeep
+	q.applyRecheck(ctx)
 	f, err := m.askCoordinator(ctx, u, q)
 	switch {
 	case err != nil && f.IsDenied:

@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // Export writes a bundle as a tar archive. It resolves the tags once, and writes nothing until it has
@@ -40,11 +41,14 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		return err
 	}
 	progress.BeginWait(ctx, "collecting the manifests", progress.MaxWait)
-	names, err := s.fetchNamedImages(ctx, req)
+
+	// An image may have been signed a moment ago, and the site cannot ask for the signature later.
+	rechecking := mirror.WithRecheck(ctx)
+	names, err := s.fetchNamedImages(rechecking, req)
 	if err != nil {
 		return err
 	}
-	list, unsearched, err := s.listWithAttachments(ctx, req)
+	list, unsearched, err := s.listWithAttachments(rechecking, req)
 	if err != nil {
 		return err
 	}
