@@ -355,6 +355,10 @@ func (f fakeMeshMirror) Manifest(ctx context.Context, repo string, ref oci.Refer
 	return stored.Digest, "the upstream is slow", err
 }
 
+func (f fakeMeshMirror) ManifestOfAge(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, string, error) {
+	return f.Manifest(ctx, repo, ref)
+}
+
 func (fakeMeshMirror) Referrers(context.Context, string, digest.Digest) ([]oci.Descriptor, string, error) {
 	return nil, "", nil
 }

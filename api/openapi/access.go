@@ -24,6 +24,7 @@ const (
 	forEnrolmentTokens  access = "The token in the body is the only credential."
 
 	forAuditorsOrPushers access = "Needs an administrator, an auditor, or an account that may push to the repository, or pull from it if it is mirrored."
+	forAuditorsOrPullers access = "Needs an auditor, or the right to pull from the repository."
 	forWorkloads         access = "Needs the name of a robot, with a workload's token as the password."
 )
 

@@ -91,6 +91,7 @@ func TestOperationsMatchRoutes(t *testing.T) {
 		forEnrolmentTokens:  `enrolSite$`,
 
 		forAuditorsOrPushers: `(requireAuditorOrPusher\(|requireOperatorOr\(s\.allowForecast,)`,
+		forAuditorsOrPullers: `branchOnOperatorToken\(s\.\w+, s\.requirePullOrAudit\(`,
 		forWorkloads:         `requireAccountAfterSync\(s\.exchangeToken\)`,
 	}
 	routes, hasID := readRoutes(t), map[string]bool{}

@@ -125,7 +125,7 @@ func listImageOperations() []operation {
 		{"GET /undelete", "previewUndelete", forListers, "List the deleted tags and images that can be brought back", undeleteParams(), nil, 200, admin.Undeletion{}},
 		{"POST /undelete", "undelete", forPushers, "Bring back deleted tags and images; needs list, and for an image delete", undeleteParams(), nil, 200, admin.Undeletion{}},
 		{"GET /verify", "verifyAllTags", forAdmins, "Check the tags that need a signature or an attestation", nil, nil, 200, admin.RequirementReport{}},
-		{"GET /inspect", "inspectImage", forPullers, "Describe an image or artifact, with its attachments",
+		{"GET /inspect", "inspectImage", forAuditorsOrPullers, "Describe an image or artifact, with its attachments",
 			params{repoParam(), refParam(), textParam("platform", "The entry of an index to describe, such as linux/arm64.")}, nil, 200, admin.ImageDetails{}},
 		{"GET /inspect/file", "getImageFile", forPullers, "Download a file of an attachment or artifact", params{
 			repoParam(), textParam("ref", "The digest of the manifest.").asRequired(),

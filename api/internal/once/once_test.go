@@ -51,6 +51,8 @@ func TestRepeatsGetTheFirstResultUntilItExpires(t *testing.T) {
 			t.Errorf("a late repeat got the result %d, want 1", got)
 		}
 		time.Sleep(2 * time.Second)
+		c.mu.Lock()
+		defer c.mu.Unlock()
 		if n := c.results.Len(); n != 0 {
 			t.Errorf("%d results outlast their time, want none", n)
 		}
