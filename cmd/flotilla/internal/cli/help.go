@@ -29,3 +29,17 @@ func ListConnectionFlagsApart(root *cobra.Command) {
 		return err
 	})
 }
+
+// ShowSwitchesWithoutValues makes the help of root's commands print "--json" where pflag prints "--json[=true|false]".
+func ShowSwitchesWithoutValues(root *cobra.Command) {
+	printHelp := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			// pflag adds the suffix if the value has the method IsBoolFlag, which the embedding hides.
+			if f.Value.Type() == "bool" {
+				f.Value = struct{ pflag.Value }{f.Value}
+			}
+		})
+		printHelp(c, args)
+	})
+}

@@ -79,6 +79,7 @@ func Root() *cobra.Command {
 	root.SetFlagErrorFunc(cli.ExplainFlagError)
 	cli.RefuseUndeclaredArguments(root)
 	cli.ListConnectionFlagsApart(root)
+	cli.ShowSwitchesWithoutValues(root)
 	addCompletionCommand(root)
 	return root
 }

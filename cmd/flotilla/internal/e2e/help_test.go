@@ -40,6 +40,16 @@ func TestHelpListsConnectionFlagsApart(t *testing.T) {
 	}
 }
 
+func TestHelpShowsSwitchesWithoutValues(t *testing.T) {
+	t.Parallel()
+	for _, typed := range []string{"--help", "pin add --help", "serve -h", "help status", "edge"} {
+		help := runArguments(t, nil, strings.Fields(typed)).stdout
+		if !strings.Contains(help, "--help ") || strings.Contains(help, "[=true|false]") {
+			t.Errorf("%s prints:\n%s", typed, help)
+		}
+	}
+}
+
 func TestWordsOfTheManualSuggestTheirCommands(t *testing.T) {
 	t.Parallel()
 	for typed, meant := range map[string]string{
