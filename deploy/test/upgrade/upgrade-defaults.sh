@@ -61,7 +61,7 @@ check_states() {
 check_defaults() {
   local name names=(open_mesh unsafe_entries)
   for name in "${names[@]}"; do
-    spawn "$name" env UPGRADE_PARTS=defaults UPGRADE_STATES="$name" FLOTILLA="$today" "$0"
+    spawn "$name" env UPGRADE_PARTS=defaults UPGRADE_STATES="$name" UPGRADE_LEVEL="$level" FLOTILLA="$today" "$0"
   done
 
   for name in "${names[@]}"; do

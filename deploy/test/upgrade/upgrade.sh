@@ -94,7 +94,7 @@ if [[ -z ${RELEASED:-} ]]; then
 fi
 
 # shellcheck disable=SC2034 # today_level is read by the parts
-level='' today_level=''
+level=${UPGRADE_LEVEL:-} today_level=''
 today=$(realpath "$flotilla") released=$(realpath "$RELEASED") next_port=${UPGRADE_FIRST_PORT:-$next_port}
 if [[ -n ${UPGRADE_STATES:-} ]]; then
   check_states "$UPGRADE_STATES"
