@@ -44,6 +44,16 @@ type loneMirror struct {
 	statuses map[string]int // its answers by tag, digest or "list"; by default, it has all blobs and no manifest
 	onHead   func()         // runs before the upstream answers about a blob or a manifest
 	kept     sync.Map       // set of the tags that are pinned and running
+
+	isProtectionLost atomic.Bool // Protection cannot read the catalog
+}
+
+// ViewTags implements deletion.TagViewer.
+func (m *loneMirror) ViewTags(read func(*metadata.TagView) error) error {
+	if m.isProtectionLost.Load() {
+		return oci.ErrUnavailable
+	}
+	return m.catalog.ViewTags(read)
 }
 
 func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
@@ -66,7 +76,7 @@ func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
 			defer m.Close()
 			m.disk = &fakeBlobs{contents: map[digest.Digest]string{}, failures: map[digest.Digest]error{}}
 			m.Use(m.disk)
-			m.Protection = deletion.NewSource(m.catalog, m.settings, func(from settings.Reader) (deletion.Protection, error) {
+			m.Protection = deletion.NewSource(m, m.settings, func(from settings.Reader) (deletion.Protection, error) {
 				_, isSynced, err := m.TagFilters(from)
 				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.isTagKept, IsSynced: isSynced}, err
 			})

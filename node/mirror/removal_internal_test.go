@@ -311,7 +311,7 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			m.kept.Store(oci.ReferrersTag(m.encodeImage("a").Manifest.Digest)+".sig", nil)
 		}, "fixed other signature"},
 		"unreadable rules":     {func(m *loneMirror, _ *admin.Sync) { loseRules(m) }, all},
-		"unreadable meanwhile": {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { loseRules(m) } }, all},
+		"unreadable meanwhile": {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { m.isProtectionLost.Store(true) } }, all},
 		"without Protection":   {func(m *loneMirror, _ *admin.Sync) { m.Protection = nil }, "fixed other"},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {

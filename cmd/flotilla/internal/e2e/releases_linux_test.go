@@ -232,7 +232,7 @@ func TestTheUndoOfHistoryAndActivityMixesNoReleases(t *testing.T) {
 
 	c.release("555")
 	_, page := c.send(http.MethodGet, "/activity", "")
-	links := regexp.MustCompile(`href="([^"]*)">Roll back`).FindAllStringSubmatch(page, -1)
+	links := regexp.MustCompile(`href="(/releases/rollback[^"]*)">Undo`).FindAllStringSubmatch(page, -1)
 	if len(links) != 1 {
 		t.Fatalf("the buttons lead to %q", links)
 	}

@@ -1,7 +1,6 @@
 package servecmd
 
 import (
-	"errors"
 	"fmt"
 	"math/big"
 	"regexp"
@@ -39,7 +38,6 @@ func (s *lenientValue) Set(text string) error {
 		s.text = s.defaultText
 	}
 	err := s.Value.Set(toFlagSyntax(s.Type(), s.text))
-	var number *strconv.NumError
 	switch kind := s.Type(); {
 	case err == nil:
 		return nil
@@ -47,7 +45,7 @@ func (s *lenientValue) Set(text string) error {
 		return fmt.Errorf("%q is not a duration such as 15m or 1d", s.text)
 	case kind == "bool":
 		return fmt.Errorf("%q is neither true nor false", s.text)
-	case errors.As(err, &number):
+	case kind == "int", kind == "int64":
 		return fmt.Errorf("%q is not a whole number", s.text)
 	}
 	return err
