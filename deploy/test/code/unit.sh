@@ -52,16 +52,20 @@ if [[ ${RACE:-} == 1 ]]; then
     "$module"/mesh/{arith,delta,recode}; do
     flags+=("-gcflags=$pure=-race=false")
   done
+  # In those packages, Go's specialised allocator would not tell the detector of new objects, which then reports false races.
+  export GOEXPERIMENT=nosizespecializedmalloc
   export CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
 fi
 common=(-timeout "${GOTEST_TIMEOUT:-40m}" -vet=off "$@") # "make lint" runs vet
 build_flags=("${flags[@]}")
 flags+=(-parallel "${TEST_PARALLEL:-$parallel}" "${common[@]}")
+[[ -z $with ]] || flags+=(-exec 'env -u GOEXPERIMENT') # a test that builds the program would compile it all again
+go_without_race=(env -u GOEXPERIMENT CGO_ENABLED=0 go)
 test_nodes=(go test "${flags[@]}")
 with_nodes=(./node ./deploy/test/promises)
 if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
   echo "test: ${with_nodes[*]} run without the race detector"
-  test_nodes=(env CGO_ENABLED=0 go test -parallel "${TEST_PARALLEL:-4}" "${common[@]}")
+  test_nodes=("${go_without_race[@]}" test -parallel "${TEST_PARALLEL:-4}" "${common[@]}")
 fi
 
 # list_simulated prints the tests of package node that call simnet.Run, simnet.RunSimulated or runScalable, separated by "|".
@@ -138,7 +142,7 @@ if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
 fi
 if [[ ${TEST_PART:-} == compile ]]; then
   go list -export -test "${build_flags[@]}" "${on_disk[@]}" "${rest[@]}" >/dev/null
-  CGO_ENABLED=0 go list -export -test "${with_nodes[@]}" "${exempt[@]}" >/dev/null
+  "${go_without_race[@]}" list -export -test "${with_nodes[@]}" "${exempt[@]}" >/dev/null
   echo "test: compiled the tests in $SECONDS s"
   exit
 fi
@@ -154,7 +158,7 @@ TMPDIR=$disk go test "${flags[@]}" -p "$packages_at_once" "${on_disk[@]}" || fai
 go test "${flags[@]}" -p "$packages_at_once" "${rest[@]}" || failed+=("others")
 wait "$node" || failed+=("node or promises")
 ((${#exempt[@]} == 0)) || "${test_nodes[@]}" -skip "$unraced" "${exempt[@]}" || failed+=("exempt")
-[[ -z $with ]] || CGO_ENABLED=0 go test -vet=off "$@" -run "$unraced" ./mesh ./node/internal/deletion || failed+=("unraced")
+[[ -z $with ]] || "${go_without_race[@]}" test -vet=off "$@" -run "$unraced" ./mesh ./node/internal/deletion || failed+=("unraced")
 trap - EXIT
 ((${#failed[@]} == 0)) || { echo "test: FAILED in ${failed[*]} after $SECONDS s"; exit 1; }
 echo "test: $((${#rest[@]} + ${#on_disk[@]} + ${#exempt[@]} + ${#with_nodes[@]})) packages passed in $SECONDS s"
