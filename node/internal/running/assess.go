@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -50,11 +49,11 @@ type countedImage struct {
 }
 
 // assess compares the reports of all members with the union, the links and the live copies.
-func (s *Service) assess(ctx context.Context) (list admin.MachineList, unknown block.UnknownRuns, _ error) {
+func (s *Service) assess(ctx context.Context) (list admin.MachineList, runs currentRuns, _ error) {
 	view := s.gatherReports(ctx)
 	u, err := s.currentUnion()
 	if err != nil {
-		return list, unknown, err
+		return list, runs, err
 	}
 	reports := slices.SortedFunc(maps.Values(view.reports), (*report).compare)
 	list = listMachines(reports, s.cfg.Now())
@@ -69,14 +68,15 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, unknown b
 	resolver := s.newResolver()
 	known := s.known.update(view, s.cfg.Now())
 	images := countImages(resolver.selectNeeded(ctx, reports))
-	for key, one := range countImages(resolver.selectBlocked(ctx, known)) {
+	blocked := resolver.selectBlocked(ctx, known)
+	for key, one := range countImages(blocked) {
 		one.Cause = toPrintable(mirror.SummarizeError(cmp.Or(s.cfg.CheckUnblocked(one.Repository, one.Blocked), errWasBlocked)))
 		one.variants = nil
 		images[key] = one
 	}
 	causes, isPending, err := resolver.findCauses(ctx, images, u, view.failures)
 	if err != nil {
-		return list, unknown, err
+		return list, runs, err
 	}
 
 	for _, one := range images {
@@ -103,7 +103,10 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, unknown b
 			cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Account, b.Account))
 	})
 	list.Summary.Images, list.Images = len(list.Images), list.Images[:min(len(list.Images), maxListed)]
-	return list, resolver.findUnknownRuns(ctx, known), nil
+
+	runs.digests = resolver.findRunningDigests(ctx, slices.Concat(reports, blocked))
+	runs.unknown = resolver.findUnknownRuns(ctx, known)
+	return list, runs, nil
 }
 
 // selectNeeded returns the reports without their blocked images, and without those of pods that have ended.

@@ -1,12 +1,10 @@
 package running
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -24,23 +22,16 @@ func (s *Service) ListImages(ctx context.Context) (images []sitelist.UsedImage, 
 	if err != nil {
 		return nil, err
 	}
-	isCurrent := map[imageKey]bool{}
-	for _, one := range a.list.Images {
-		_, name, _ := admin.RunningImage{Name: one.Name}.ParseName() // a malformed name has no repository
-		isCurrent[imageKey{repo: one.Repository, digest: cmp.Or(one.Digest, s.findTagged(one.Repository, name.Tag))}] = true
-	}
+
 	isUnknown := !isFresh || a.err != nil || len(a.list.Silent) > 0 // any of the images may still run then
-	resolver := s.newResolver()
 	for i, e := range u.entries {
 		if !u.mayStillRun(e) && e.LastDay != u.calendar.LastReportDay {
 			continue
 		}
 
-		tagged := s.findTagged(i.Repo, i.Tag)
-		isReported := isCurrent[imageKey{repo: i.Repo, digest: cmp.Or(i.Digest, tagged)}]
-		for _, d := range []digest.Digest{i.Digest, tagged} {
+		for _, d := range []digest.Digest{i.Digest, s.findTagged(i.Repo, i.Tag)} {
 			if d != "" {
-				isRunning := isUnknown || (isReported && resolver.findRun(ctx, reportedImage{image: i}).Digest == d)
+				isRunning := isUnknown || a.runs.digests[d]
 				images = append(images, sitelist.UsedImage{Repo: i.Repo, Digest: d, Running: isRunning})
 			}
 		}

@@ -12,9 +12,11 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // buildCatalog has the manifests of some builds, by names such as "worker:1" for a tag and "image 1" for a platform.
@@ -326,4 +328,39 @@ func TestNothingIsKeptInARepositoryThatTheAccountMayNotPull(t *testing.T) {
 
 		f.expectEntries(1)
 	})
+}
+
+func TestASiteReportsWhatAContainerRunsUnderAnyName(t *testing.T) {
+	for name, row := range map[string]struct {
+		reference, imageID, blocked, want string
+		isAlias                           bool
+	}{
+		"its own name":             {":2", "worker:1", "", "worker:1", false},
+		"an earlier build":         {":rebuilt", "worker:1", "", "worker:rebuilt", false},
+		"another repository":       {":2", "web:1", "", "web:1", false},
+		"a promoted image":         {":2", "worker:1", "", "worker:1", true},
+		"a blocked promoted image": {":2", "worker:1", "worker:1", "worker:1", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				f, c := newBuildFixture(t, row.blocked)
+				f.cfg.BlocksRevision = func() uint64 { return uint64(len(row.blocked)) }
+				pod := c.newPod(row.reference, row.imageID)
+				if row.isAlias {
+					pod.AliasDigest, pod.Digest = pod.Digest, ""
+				}
+				f.assessPod(pod)
+
+				a := assessment{began: time.Now().Add(time.Hour), blocks: f.cfg.BlocksRevision()}
+				a.list, a.runs, a.err = f.assess(t.Context())
+				f.status.Store(cached.Entry[assessment]{Value: a})
+				images, err := f.ListImages(t.Context())
+
+				images = slices.DeleteFunc(images, func(i sitelist.UsedImage) bool { return !i.Running })
+				if len(images) != 1 || images[0].Digest != c.digestOf(row.want) || err != nil {
+					t.Errorf("%+v run, %v; want only %s", images, err, c.digestOf(row.want))
+				}
+			})
+		})
+	}
 }

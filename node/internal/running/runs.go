@@ -5,6 +5,8 @@ import (
 	"context"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // Machine is a machine that reports to the mesh.
@@ -25,6 +27,25 @@ type Runs struct {
 	// current report. Both are by account.
 	Outside, Unreported map[string]int
 	Silent              []string // members that did not answer
+}
+
+// currentRuns says what the current reports have.
+type currentRuns struct {
+	digests map[digest.Digest]bool
+	unknown block.UnknownRuns
+}
+
+// findRunningDigests returns the set of the manifests that the containers of reports run.
+func (r resolver) findRunningDigests(ctx context.Context, reports []*report) map[digest.Digest]bool {
+	digests := map[digest.Digest]bool{}
+	for _, whole := range reports {
+		for _, one := range whole.images {
+			if !one.hasEnded() {
+				digests[r.findRun(ctx, one).Digest] = true
+			}
+		}
+	}
+	return digests
 }
 
 // findRun returns what a container runs, or the zero value if the mesh has no repository or no digest for it.

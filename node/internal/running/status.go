@@ -23,11 +23,11 @@ const (
 
 // assessment is a result of Service.assess. It is immutable.
 type assessment struct {
-	list    admin.MachineList
-	unknown block.UnknownRuns
-	err     error
-	began   time.Time
-	blocks  uint64 // Config.BlocksRevision when it began
+	list   admin.MachineList
+	runs   currentRuns
+	err    error
+	began  time.Time
+	blocks uint64 // Config.BlocksRevision when it began
 }
 
 // Run makes the assessments that other methods ask for, until ctx ends.
@@ -40,7 +40,7 @@ func (s *Service) Run(ctx context.Context) {
 		}
 		next := assessment{began: time.Now(), blocks: s.cfg.BlocksRevision()}
 		limited, cancel := context.WithTimeout(ctx, assessTimeout)
-		next.list, next.unknown, next.err = s.assess(limited)
+		next.list, next.runs, next.err = s.assess(limited)
 		cancel()
 		select {
 		case <-s.statusWanted: // a caller that needs a newer one asks again
@@ -156,7 +156,7 @@ func (s *Service) ListBlocked(ctx context.Context) (_ []admin.RunningImageStatus
 	a, isFresh := s.awaitAssessment(ctx, s.cfg.Interval/2)
 	blocked := slices.DeleteFunc(slices.Clone(a.list.Images), func(i admin.RunningImageStatus) bool { return i.Blocked == "" })
 
-	unknown = a.unknown
+	unknown = a.runs.unknown
 	unknown.IsPartial = unknown.IsPartial || a.err != nil || !isFresh
 	return blocked, unknown
 }

@@ -263,7 +263,7 @@ func TestAnImageRunsByItsDigestInItsRepository(t *testing.T) {
 		d := digest.FromString("image")
 		f.report("m", appRepo+"@"+d.String())
 		recent := assessment{began: time.Now().Add(-time.Minute)}
-		recent.list.Images = []admin.RunningImageStatus{{Name: appRepo + ":v1", Repository: appRepo, Digest: d}}
+		recent.runs.digests = map[digest.Digest]bool{d: true}
 		f.status.Store(cached.Entry[assessment]{Value: recent})
 
 		got, err := f.ListImages(t.Context())

@@ -144,7 +144,7 @@ func TestImagesCountAsRunningUnlessAllMembersDenyIt(t *testing.T) {
 		}
 		wantImages := func(a assessment, want map[digest.Digest]bool) {
 			t.Helper()
-			a.list.Images = []admin.RunningImageStatus{{Name: "r.example/app:today", Repository: "r.example/app"}}
+			a.runs.digests = map[digest.Digest]bool{digest.FromString("today"): true}
 			f.status.Store(cached.Entry[assessment]{Value: a})
 			images, err := f.ListImages(t.Context())
 			got := map[digest.Digest]bool{}
