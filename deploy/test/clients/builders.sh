@@ -28,7 +28,8 @@ samples() {
   mkdir -p "$work/sample/files"
   cp -rL "$(go env GOROOT)/src/net/http" "$(command -v perl)" "$work/sample/files"
   printf 'FROM scratch\nCOPY files /files\n' >"$work/sample/Dockerfile"
-  tar -C "$work/sample" -cf "$work/sample.tar" files
+  # skopeo 1.9 fails to write zstd:chunked if the padding after the archive's end takes a further write.
+  tar -C "$work/sample" --blocking-factor 1 -cf "$work/sample.tar" files
 }
 
 # install_builders installs the builders that are not among the clients.
