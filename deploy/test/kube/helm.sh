@@ -688,16 +688,16 @@ check "a value that is removed is cleared" await 30 service_answers 401 GET team
 start_pod "$flotilla" --is-upgrade --set open=true
 check "an upgrade opens the mesh" await 30 service_answers 202 POST team/app/blobs/uploads/
 
-# A mesh of the last release stays open until its values say otherwise, and that release's image still runs with them.
+# A mesh of the last release stays open until its values say otherwise, and with the level held, that release's image still runs with them.
 build_commit "${releases[-1]}" "$work/released-flotilla"
 end node1
 rm -r "$work/pod"
 chart=$work/${releases[-1]}/deploy/helm start_pod "$work/released-flotilla"
-start_pod "$flotilla" --is-upgrade
+start_pod "$flotilla" --is-upgrade --set featureLevel=12
 check "an upgrade stops no client" service_answers 202 POST team/app/blobs/uploads/
-start_pod "$flotilla" --is-upgrade --set open=false
+start_pod "$flotilla" --is-upgrade --set featureLevel=12,open=false
 check "open=false closes the mesh" await 30 service_answers 401 POST team/app/blobs/uploads/
-start_pod "$work/released-flotilla" --is-upgrade --set open=true
+start_pod "$work/released-flotilla" --is-upgrade --set featureLevel=12,open=true
 check "the old image serves with the new values" service_answers 404 GET team/app/manifests/v1
 chart=$work/${releases[-1]}/deploy/helm start_pod "$work/released-flotilla"
 check "and after a rollback" service_answers 404 GET team/app/manifests/v1
