@@ -348,7 +348,7 @@ stories: ## use the Debian package on a laptop, three machines and forty shops, 
 tour: $(if $(FLOTILLA),,build) ## run the tour and the README's first steps, and compare the output that they show (UPDATE=1 rewrites it)
 	@deploy/test/release/tour.sh
 
-guides: tour ## run the commands of the README and of the guides as they are printed, after "make packages" (as root on Debian; GUIDES)
+guides: tour ## run the commands of the README, the guides and SECURITY.md as they are printed, after "make packages" (as root on Debian; GUIDES)
 	@deploy/test/release/guides.sh
 
 released-guides: $(if $(FLOTILLA),,build) ## run the tour and the guides of the last release with this version, after "make packages" (as root on Debian; GUIDES)

@@ -398,7 +398,9 @@ proxy_example() { print_block docs/guides/operate/proxies.md "$@"; }
 # write_blocks PAGE FOLDER: writes each shell block of a page into a new folder, as a file named after its line in the page.
 write_blocks() {
   mkdir "$2"
-  awk -v folder="$2" '/^```/ { file = $0 == "```sh" ? sprintf("%s/%04d", folder, NR + 1) : ""; next } file { print >file }' "$root/$1"
+  awk -v folder="$2" '
+    /^ *```/ { file = $1 == "```sh" ? sprintf("%s/%04d", folder, NR + 1) : ""; column = index($0, "`"); next }
+    file { print substr($0, column) >file }' "$root/$1"
 }
 
 # nginx_config NAME: makes the http section on the input into the configuration of one process that writes only in $work.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the README and the guides as they are printed, on machines with a real systemd; lib-pages.sh says how. GUIDES names the pages
+# Runs the README, the guides and SECURITY.md as printed, on machines with a real systemd; lib-pages.sh says how. GUIDES names the pages
 # to run. "make kube" runs edge-cluster.md, tour.sh the console blocks of the README and of the tour, and systemd.sh the upgrades.
 #
 # Debian's distribution, with TLS and passwords, stands in for Harbor. In place of cron and Prometheus, this script runs the command
@@ -312,7 +312,61 @@ guide_failover() {
   equal "$(grep -cE '^broken +none' "$lab/broken")" 4
 }
 
-read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading failover}"
+# change_secret_as_printed MACHINE...: runs the three rounds of SECURITY.md. The first machine creates the new secret.
+change_secret_as_printed() {
+  local name round
+  run_block "$1" "$(find_block SECURITY.md '>new.secret')"
+  for name in "${@:2}"; do cp "$lab/$1/home/"{old,new}.secret "$lab/$name/home/"; done
+
+  for round in '^awk 1 old' '^awk 1 new' '^cat new'; do
+    for name; do run_block "$name" "$(find_block SECURITY.md "$round")"; done
+  done
+}
+
+# list_robots_with MACHINE FILE: runs a command there with the secret in that file of its home.
+list_robots_with() {
+  on "$1" flotilla robot list --server "https://$1.example" --ca /etc/flotilla/ca.crt --secret-file "$lab/$1/home/$2"
+}
+
+# open_kinds_are KINDS: "flotilla secret status" on hq-1 fails because of exactly these kinds of stolen values.
+open_kinds_are() {
+  local status
+  ! status=$(on hq-1 flotilla secret status --json) || return 1
+  equal "$(jq -r '[.open[].id | split("/")[0]] | unique | join(" ")' <<<"$status")" "$1"
+}
+
+# The recipes of SECURITY.md at the centre of thin-links.md, from which hq-3 is stolen.
+guide_security() {
+  local page=SECURITY.md login name
+  boot_centre
+  start_centre
+  login=ci:$(<"$lab/workstation/home/registry/ci.secret")
+  on workstation skopeo copy --quiet --dest-tls-verify=false --dest-creds "$login" "oci:$work/alpine:v1" docker://registry.example/pos/till:v1
+  await 120 holds 'all(.warnings[]?; .severity == "info")' status
+
+  cut_power hq-3
+  await 120 status_at hq-1 '.leader != null and any(.members[]; .state == "down")'
+  type_on hq-1 "$(sed 's/NODE/hq-3/' "$(find_block "$page" 'declare-theft')")"
+
+  change_secret_as_printed hq-1 hq-2
+  for name in hq-1 hq-2; do
+    list_robots_with "$name" new.secret
+    if list_robots_with "$name" old.secret; then return 1; fi
+  done
+
+  run_block hq-1 "$(find_block "$page" 'revoke-all')"
+  await 120 open_kinds_are 'password tls-certificate tls-key'
+  type_on hq-1 'head -c 24 /dev/urandom | base64 | flotilla user rotate admin --password-stdin'
+  login=ci:$(on hq-1 flotilla robot rotate ci)
+  on hq-1 flotilla secret accept tls-certificate tls-key
+  await 120 run_block hq-1 "$(find_block "$page" '^flotilla secret status')"
+  for name in hq-1 hq-2; do check_pull workstation "$name.example/pos/till:v1" alpine --src-creds "$login"; done
+
+  cp "$lab/hq-1/home/new.secret" "$lab/workstation/home/registry/mesh.secret"
+  type_on workstation 'flotilla init'
+}
+
+read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading failover security}"
 for name in "${guides[@]}"; do declare -F "guide_$name" >/dev/null || die "there is no guide $name"; done
 ((EUID == 0)) || { say "guides: SKIPPED: needs root" && exit 0; }
 prepare_pages

@@ -14,6 +14,7 @@ tree=$work/tree
 export_commit "${releases[-1]}" "$work/printed"
 mkdir "$tree"
 cp -r "$work/printed"/{README.md,docs} "$root"/{Makefile,deploy} "$tree/"
+cp "$root/SECURITY.md" "$tree/" # that of 0.10.0 has no recipes for nodes of "flotilla init"
 
 export PACKAGES=${PACKAGES:-$root/bin/packages} KUBE_DIR=${KUBE_DIR:-$cache/kube}
 
