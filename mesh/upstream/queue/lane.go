@@ -188,6 +188,9 @@ func (l *lane) measure(t *transfer, now time.Time) {
 	rate := float64(l.finished-t.finishedAtStart) / busy.Seconds()
 	room := int64(rate * (l.quickest + queueDelay).Seconds())
 
+	// One quick answer must not start a burst, which an upstream with a limit of concurrent requests would refuse.
+	room = min(room, maxGrowth*max(l.measured, l.underWay+t.cost))
+
 	// The first of a batch to end has seen little of its rate. So the window shrinks only by not replacing t.
 	kept := min(l.measured-t.cost, l.underWay)
 
