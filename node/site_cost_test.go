@@ -166,11 +166,12 @@ func TestCentreShowsWhatAnUpdateCost(t *testing.T) {
 
 		t.Log("a download that a budget and a crash interrupt is one update")
 		used := shop.awaitEdgeState(0, admin.EdgeComplete).Report.BytesToday
-		h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"budget":%d,"rate":%d}`, used+256<<10, 64<<10))
+		// The budget counts at the socket, so it also pays for a stream's window of bytes that the download has not read.
+		h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"budget":%d,"rate":%d}`, used+512<<10, 64<<10))
 		large := newImage(1 << 20)
 		h.publish("pos/printer", "stable", large)
 		h.awaitShop(admin.SiteWaiting, sitelist.ReasonBudget, large)
-		if part := h.readLastUpdate("shop-1"); part.Unfinished != 1 || part.Bytes < 128<<10 || part.Bytes >= 1<<20 {
+		if part := h.readLastUpdate("shop-1"); part.Unfinished != 1 || part.Bytes < 256<<10 || part.Bytes >= 1<<20 {
 			t.Errorf("at the end of the budget: %+v", part)
 		}
 		h.await("the site stores its count", func() error {

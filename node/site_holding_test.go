@@ -58,7 +58,12 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 		c.await("what the ship may not pull", c.linksAre(false, s.Host+"/other", denied))
 
 		s.Break(registrytest.Fault{Down: true})
-		archive, err := operator.ExportBundle(t.Context(), admin.BundleRequest{Site: "ship"})
+		_, err := operator.ExportBundle(t.Context(), admin.BundleRequest{Site: "ship"})
+		if text := fmt.Sprint(err); strings.Count(text, "may lack signatures") != 2 || strings.Contains(text, "/db") {
+			t.Errorf("got %v, want a refusal only for the two images of patterns, whose signatures no pin fetches", err)
+		}
+
+		archive, err := operator.ExportBundle(t.Context(), admin.BundleRequest{Site: "ship", AllowIncomplete: true})
 		if err != nil {
 			t.Fatal(err)
 		}
