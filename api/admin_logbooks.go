@@ -9,6 +9,9 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
+// largeLogbookUpload is more bytes than the entries of a day usually have.
+const largeLogbookUpload = 4 << 10
+
 // putSiteLogbook handles PUT of sitelist.LogbookPath.
 func (s *server) putSiteLogbook(w http.ResponseWriter, r *http.Request, site string) error {
 	var upload sitelist.LogbookUpload
@@ -20,6 +23,11 @@ func (s *server) putSiteLogbook(w http.ResponseWriter, r *http.Request, site str
 	}
 	if err := s.Admin.Logbooks.QueueEntries(site, upload.Entries); err != nil {
 		return err
+	}
+
+	// The buffers of TLS and HTTP/2 grow for a large body and never shrink, and a site keeps its connection for days.
+	if len(upload.Entries) > largeLogbookUpload {
+		w.Header().Set("Connection", "close")
 	}
 	writeBareNoContent(w)
 	return nil
