@@ -238,9 +238,18 @@ func TestClientsDoNotYieldForLongToWorkThatCannotSpeedUp(t *testing.T) {
 			l := startLink(t)
 			l.startBulk(Background, 1, bulkRate)
 			pulled := l.startBulk(Client, 16, 100_000)
-			time.Sleep(20 * time.Second)
-			if got := float64(pulled.Load()) / (16 * 100_000 * 20); got < 0.94 {
-				t.Errorf("clients get %.2f of what their upstream sends, want nearly all", got)
+			measurePulls := func(d time.Duration) float64 {
+				pulled.Store(0)
+				time.Sleep(d)
+				return float64(pulled.Load()) / (16 * 100_000 * d.Seconds())
+			}
+
+			// A trial begins after three samples. Its cost varies with the order in which the readers wake.
+			if got := measurePulls(trialTimeout + 2*time.Second); got < 1/1.25 {
+				t.Errorf("during a trial, clients get %.3f of what their upstream sends, want at least 0.8", got)
+			}
+			if got := measurePulls(retryDelay - 2*time.Second); got < 0.99 {
+				t.Errorf("after a trial, clients get %.3f of what their upstream sends, want all", got)
 			}
 		})
 	}
