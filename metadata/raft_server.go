@@ -38,6 +38,13 @@ func (s raftServer) ReadEntry(index uint64) (*raft.Log, bool) {
 	return l, s.c.logCache.GetLog(index, l) == nil
 }
 
+func (s raftServer) CommitIndex() uint64 {
+	if r := s.c.startedRaft.Load(); r != nil {
+		return r.CommitIndex()
+	}
+	return 0
+}
+
 func (s raftServer) PrepareAppend(a *raft.AppendEntriesRequest) { attachPrevEntryTime(s.c.logs, a) }
 
 func (s raftServer) SendBarrier() { s.c.sendBarrierAsync() }

@@ -44,40 +44,46 @@ func encodedSize(entries ...*raft.Log) (size int) {
 	return size
 }
 
-// batchBudgets estimates how many bytes the link to each member carries within targetBatchDuration.
-// The zero value is ready for use.
-type batchBudgets struct {
-	mu    sync.Mutex
-	bytes map[raft.ServerID]int
+// linkEstimate is what the requests to one member have shown of its link. The zero value stands for an unknown link.
+type linkEstimate struct {
+	budget    int           // bytes that the link carries within targetBatchDuration
+	roundTrip time.Duration // of the last request
 }
 
-func (b *batchBudgets) get(id raft.ServerID) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.bytes[id]
+// linkEstimates has the estimate of each member. The zero value is ready for use.
+type linkEstimates struct {
+	mu       sync.Mutex
+	byMember map[raft.ServerID]linkEstimate
 }
 
-// recordSuccess updates the batch size budget of member id from a successful request of size bytes. Because
+func (e *linkEstimates) get(id raft.ServerID) linkEstimate {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.byMember[id]
+}
+
+// recordSuccess updates the estimate of member id from a successful request of size bytes. Because
 // took includes the round trip, it understates the link's speed, especially for small requests. So only a
 // request slower than targetBatchDuration can lower the budget.
-func (b *batchBudgets) recordSuccess(id raft.ServerID, size int, took time.Duration) {
-	estimate := int(min(maxBatchBytes, int64(size)*int64(targetBatchDuration)/int64(max(took, 1))))
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if took <= targetBatchDuration && estimate <= b.bytes[id] {
-		return
+func (e *linkEstimates) recordSuccess(id raft.ServerID, size int, took time.Duration) {
+	budget := int(min(maxBatchBytes, int64(size)*int64(targetBatchDuration)/int64(max(took, 1))))
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if took <= targetBatchDuration {
+		budget = max(budget, e.byMember[id].budget)
 	}
-	if b.bytes == nil {
-		b.bytes = make(map[raft.ServerID]int)
+	if e.byMember == nil {
+		e.byMember = make(map[raft.ServerID]linkEstimate)
 	}
-	b.bytes[id] = estimate
+	e.byMember[id] = linkEstimate{budget: budget, roundTrip: took}
 }
 
 // reset returns member id to Raft's own batches.
-func (b *batchBudgets) reset(id raft.ServerID) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.bytes, id)
+func (e *linkEstimates) reset(id raft.ServerID) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	delete(e.byMember, id)
 }
 
 // extendBatch returns Raft's batch for member id, followed by as many later entries as the member's
@@ -87,7 +93,7 @@ func (t *Transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log
 		return batch
 	}
 	extended := batch
-	for room := t.budgets.get(id) - encodedSize(batch...); room > 0 && len(extended) < maxBatchEntries; {
+	for room := t.links.get(id).budget - encodedSize(batch...); room > 0 && len(extended) < maxBatchEntries; {
 		next, ok := t.cfg.Server.ReadEntry(extended[len(extended)-1].Index + 1)
 		if !ok {
 			break

@@ -72,7 +72,7 @@ func TestBatchesFitTheLink(t *testing.T) {
 func TestBatchesShrink(t *testing.T) {
 	for name, change := range map[string]func(*Transport, *thinPort){
 		"the link became thin": func(tr *Transport, _ *thinPort) {
-			tr.budgets.recordSuccess("there", maxBatchBytes, maxBatchBytes/thinRate*time.Second)
+			tr.links.recordSuccess("there", maxBatchBytes, maxBatchBytes/thinRate*time.Second)
 		},
 		"a request failed": func(tr *Transport, port *thinPort) {
 			port.cuts.Add(1)
@@ -89,7 +89,7 @@ func TestBatchesShrink(t *testing.T) {
 					_, err := tr.sendBacklog(1)
 					must(t, err)
 				}
-				if budget := tr.budgets.get("there"); budget != maxBatchBytes {
+				if budget := tr.links.get("there").budget; budget != maxBatchBytes {
 					t.Fatalf("the budget of a fast link is %d", budget)
 				}
 				change(tr, port)
@@ -136,7 +136,7 @@ func TestWhereAnExtendedBatchEnds(t *testing.T) {
 	} {
 		server := fakeServer{term: 1, lastIndex: row.lastIndex}
 		tr := &Transport{cfg: Config{Server: server}, removed: map[raft.ServerID]bool{"there": row.isRemoved}}
-		tr.budgets.bytes = map[raft.ServerID]int{"there": row.budget*entrySize + entrySize/2}
+		tr.links.byMember = map[raft.ServerID]linkEstimate{"there": {budget: row.budget*entrySize + entrySize/2}}
 		batch := make([]*raft.Log, row.entries)
 		for i := range batch {
 			batch[i], _ = server.ReadEntry(uint64(i + 1))

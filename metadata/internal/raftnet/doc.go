@@ -5,6 +5,7 @@
 //
 //	transport.go   the constructor, and outbound RPCs, retried when a member returns
 //	batch.go       sizes each request to the member's link
+//	gather.go      lets a request to a distant member wait for the entries just behind it
 //	heartbeats.go  throttles heartbeats between zones
 //	elections.go   vote requests; voters in the preferred zones campaign first
 //	acks.go        how far each member has stored the leader's log

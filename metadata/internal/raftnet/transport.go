@@ -37,6 +37,8 @@ type Server interface {
 	IsNonVoter(id raft.ServerID) bool
 	// ReadEntry returns the entry at index, if Raft has finished appending it.
 	ReadEntry(index uint64) (*raft.Log, bool)
+	// CommitIndex returns the index of the last entry that this node knows to be committed.
+	CommitIndex() uint64
 	// PrepareAppend adds to a request what its receiver needs to detect a diverged log.
 	PrepareAppend(*raft.AppendEntriesRequest)
 	// SendBarrier makes Raft replicate again. It does not block.
@@ -71,7 +73,7 @@ type Transport struct {
 	inbox           chan raft.RPC // inbound RPCs that passed filterInboundRPCs
 	readOnlyMembers sync.Map      // set of member IDs; see noteRefusal
 	refusedSince    sync.Map      // member ID -> time.Time; see noteRefusal
-	budgets         batchBudgets
+	links           linkEstimates
 	acks            logAcks
 
 	mu               sync.Mutex
@@ -146,6 +148,8 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		}
 		return err
 	}
+
+	t.gatherEntries(id, args)
 	batch := limitBatchSize(args.Entries)
 	args.Entries = t.extendBatch(id, args.Term, batch) // Raft resumes after the last entry left in args
 	t.cfg.Server.PrepareAppend(args)
@@ -158,10 +162,10 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		}
 		if err == nil && resp.Success {
 			t.acks.record(id, args)
-			t.budgets.recordSuccess(id, encodedSize(args.Entries...), time.Since(begun))
+			t.links.recordSuccess(id, encodedSize(args.Entries...), time.Since(begun))
 			return nil
 		}
-		t.budgets.reset(id)
+		t.links.reset(id)
 		args.Entries = batch
 		if err == nil || !t.waitForHeartbeat(id, args.Term, next) {
 			return err
@@ -253,7 +257,7 @@ func (t *Transport) OnPeerChange(id raft.ServerID, removed bool) {
 		return
 	}
 	t.removed[id] = true
-	t.budgets.reset(id)
+	t.links.reset(id)
 	t.readOnlyMembers.Delete(string(id))
 	t.refusedSince.Delete(string(id))
 	t.releaseWaitersLocked(id)

@@ -98,6 +98,7 @@ type fakeServer struct {
 
 func (s fakeServer) IsLeaderInTerm(term uint64) bool     { return term == s.term }
 func (fakeServer) IsNonVoter(raft.ServerID) bool         { return false }
+func (fakeServer) CommitIndex() uint64                   { return 0 }
 func (s fakeServer) IsAbstaining() bool                  { return s.isAbstaining }
 func (s fakeServer) IsSuspended() bool                   { return s.isSuspended }
 func (s fakeServer) RefusesSender(id string) bool        { return id != "" && id == s.refusedSender }
@@ -305,7 +306,7 @@ func TestFailedAppendIsNotRetriedForAnotherTermOrARemovedMember(t *testing.T) {
 			logEnds := map[string]uint64{}
 			tr.cfg.Server = fakeServer{term: term, logEnds: logEnds}
 			tr.OnPeerChange("there", isRemoved)
-			tr.budgets.recordSuccess("there", maxBatchBytes, time.Second)
+			tr.links.recordSuccess("there", maxBatchBytes, time.Second)
 			port.cut.Store(true)
 
 			// Raft may pass the response of an earlier call.
@@ -314,7 +315,7 @@ func TestFailedAppendIsNotRetriedForAnotherTermOrARemovedMember(t *testing.T) {
 			if err == nil || len(logEnds) > 0 || len(tr.acks.last) > 0 {
 				t.Errorf("an append on a cut link gives %v, log ends %v and acknowledgements %v; want only an error", err, logEnds, tr.acks.last)
 			}
-			if budget := tr.budgets.get("there"); budget != 0 {
+			if budget := tr.links.get("there").budget; budget != 0 {
 				t.Errorf("after the failure the budget is %d bytes, want Raft's own batches", budget)
 			}
 		})
