@@ -125,6 +125,9 @@
 //   - tags with more than 16 manifests, or more than 128 KiB of them: 6
 //   - tags that need a manifest from a registry with a pull limit: 6, with one counted pull at a time
 //
+// If a repository's first request for referrers shows that the upstream has no such API, a run finds new signatures in
+// the tag list. A sync that names its tags in full asks for the referrers tag instead.
+//
 // # Extending it
 //
 // Background work starts once for each key through work.Tasks, and moves to the next node through tryNodes.

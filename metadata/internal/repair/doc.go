@@ -10,4 +10,11 @@
 //
 // No repair records its progress. After a crash at any step, the next examination finds stores for which the
 // decision is safe again. Package metadata fetches what cannot be rebuilt here, and withholds the node's vote meanwhile.
+//
+// A voter that has lost entries waits until a quorum of the other voters confirms a leader, and votes again only when
+// it has caught up. This follows Protocol-Aware Recovery (FAST 2018). No node votes in the term in which it started, so
+// a forgotten vote cannot be cast twice.
+//
+// The file raft/raft.mark records the end of the log, so that a hole is not mistaken for the end. A sole voter knows
+// its role from sole-voter.json. Its snapshots share no files with its database, so they take more space.
 package repair

@@ -86,4 +86,15 @@
 //     times.
 //   - Nodes read the ordinary backup: Operators delete backups, and let them expire.
 //   - Nodes read distribution's layout: That is a second format for a single move, which a migration already makes.
+//
+// # Reading objects
+//
+// Before an eviction or a drain relies on the bucket, the node also needs current metadata. It reads the last byte
+// because a HEAD would also succeed for an archived object. An object with an announced expiry does not count, unless
+// the saver has read that the rule expires only noncurrent versions. The last copy of a mirrored layer has no homes, so
+// it keeps its mark, and a fault records its loss.
+//
+// A node reads an object as one stream, and shares it with the other nodes of its zone. A range gets a request of its
+// own. A member that passes an object on for another asks no third. Any member may have to repair a copy from the
+// bucket, so all need a route to it.
 package bucket

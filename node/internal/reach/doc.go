@@ -27,4 +27,7 @@
 //
 // A relay copies bytes between two members. TLS runs from end to end, so the relay can neither read
 // nor impersonate. A tunnel has one relay, which connects directly, so tunnels cannot loop.
+//
+// Some probes use full-size packets, to find a link that drops only those. Nodes of different zones need no link if
+// both have weight 0 and no vote.
 package reach

@@ -21,4 +21,8 @@
 //	report_pods.go      the images of pods, with the digests that run
 //	report_cronjobs.go  the images of CronJobs, of ended Jobs, and of pods without a machine
 //	kubernetes.go  the address of a Service, and whether the release is being uninstalled
+//
+// A probe is a pull of HOST/flotilla/probe:meant-to-fail-RANDOM. The mesh answers with a receipt in place of a digest,
+// so the pull stores nothing. The first probe uses the host flotilla-probe.invalid, so that a containerd that ignores
+// the files asks no real registry.
 package mirroragent
