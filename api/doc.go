@@ -149,6 +149,14 @@
 // Handlers trust no header that claims to come from another node, because nodes use a
 // separate port.
 //
+// # Headers for the commands and for other meshes
+//
+// Answers to GET /images have the header Flotilla-Mesh-Id, and Flotilla-Public-Url and Flotilla-Registry-Name if those
+// flags are set, even for clients that may list nothing. Commands use them to tell whether two hosts are the same mesh.
+//
+// GET /v2/_catalog?pattern=PATTERN adds the header Flotilla-Cached-Only. It is true if the mesh mirrors these names and
+// lists only those that it has cached. The parameter does not filter the list.
+//
 // # Extending it
 //
 // A route for sites needs requireSite, and its name in isOpenToSites, because all others refuse a site's

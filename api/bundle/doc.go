@@ -30,4 +30,11 @@
 //	archive.go    the Archive interface, and tar archives in files and streams
 //	tar.go        finding the entries of a tar archive, which may be compressed
 //	skopeo.go     recognising skopeo's folders, which are not read
+//
+// # Deltas
+//
+// A bundle with deltas requires "deltas", and its list of that name has the file, target and bases of each. A gzip
+// layer from an unknown encoder travels as a delta only if each inventory has flotilla-delta-tokens in its
+// deltaFormats. The bundle then also requires "deltas-of-tokens". Likewise, if each inventory has flotilla-delta-3, the
+// deltas open only the changed entries of archives, which is faster at both ends.
 package bundle

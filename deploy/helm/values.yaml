@@ -233,7 +233,7 @@ ingress:
   className: ""
   host: registry.example
   tlsSecretName: ""
-  sites: false # at a centre: also pass on the three paths at which sites enrol, poll and report
+  sites: false # at a centre: also pass on the paths at which sites enrol, poll and report
   # For ingress-nginx: no size limit for layers, and time for the last request of an upload, which waits for a copy on a second
   # node. With tls.secretName above, add nginx.ingress.kubernetes.io/backend-protocol: HTTPS
   annotations:
