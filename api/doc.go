@@ -157,6 +157,14 @@
 // GET /v2/_catalog?pattern=PATTERN adds the header Flotilla-Cached-Only. It is true if the mesh mirrors these names and
 // lists only those that it has cached. The parameter does not filter the list.
 //
+// # Helpers for handlers
+//
+// Read a request's JSON with unmarshalBody, which refuses unknown fields. To offer a dry run, list the operation in
+// checkDryRunSupported. To change only the named fields of an entry, use an edit type of admin/edits.go with
+// settings.Edit, or with decodeEntry and settings.Add. A response that is not only for auditors names sites only if
+// maySeeSiteNames allows it. A web page that changes something uses pageWithForms; submitOnce gives a repeated form its
+// first response.
+//
 // # Extending it
 //
 // A route for sites needs requireSite, and its name in isOpenToSites, because all others refuse a site's

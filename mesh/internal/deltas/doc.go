@@ -83,4 +83,8 @@
 // Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
 // reading a base never makes one download wait for another. A sender that lacks the blob fetches it before it starts the
 // delta, and defers the request meanwhile; see arrival.go.
+//
+// # Long steps
+//
+// Each long step of a delta runs in a cores.Turn from the scheduler.
 package deltas

@@ -165,6 +165,10 @@
 //   - zone head: chosen by the layer's zone head, because no plan binds the layer, as while a node pulls alone
 //   - search: any other node that has the layer, in this zone or another
 //
+// # Waiting for a blob
+//
+// Code that needs a blob which may be downloading calls obtain, and adds no wait of its own.
+//
 // # Extending it
 //
 // A new source of blobs needs its place in openFromMembers, and in missError, which decides whether a
