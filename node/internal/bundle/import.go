@@ -51,6 +51,11 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 		}
 	}
 	defer func() { err = toClientError(err) }()
+
+	// The ledger changes three times, and other members need only its last state.
+	ctx, awaitMembers := s.cfg.Catalog.DeferWaitForMembers(ctx)
+	defer awaitMembers()
+
 	archive, err := format.OpenStream(r)
 	if err != nil {
 		return result, err

@@ -36,6 +36,7 @@ type Catalog interface {
 	Applied() uint64
 	LogTime() time.Time
 	InlineLimit() int
+	DeferWaitForMembers(ctx context.Context) (_ context.Context, await func())
 	LinkBlob(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error
 	PutManifest(ctx context.Context, p metadata.Put) error
 }
