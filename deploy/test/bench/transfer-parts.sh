@@ -43,18 +43,40 @@ try_peers() {
   done
 }
 
+declare -A floor_took=() # by job
+
+# time_floor JOB FLAG...: a client that knows all tags, and stores nothing. The flags go to the puller.
+time_floor() {
+  measure '' pull_images h1 "$upstream/v2/" small "${@:2}"
+  [[ -z $problem ]] || die "the bare client failed: $(tail -n 5 "$work/commands.log")"
+  print_row "$1" "bare client, ${*:2}"
+  ! judge_limit "$took" '<' "${floor_took[$1]:-1e9}" >/dev/null || floor_took[$1]=$took
+}
+
+# time_floors MS JOB NEXT-JOB: how long the upstream and the link take for what any sync must request.
+time_floors() {
+  local clients
+  for clients in 128 512; do
+    start_link "$1"
+    time_floor "$2" -once -parallel 4 -clients "$((clients / 4))"
+    time_floor "$3" -head -clients "$clients"
+  done
+}
+
 # time_sync MS JOB NEXT-JOB
 time_sync() {
   start_link "$1"
   start_mirror
   measure h1 sync_all
   add_speedup "$2" 2
+  add_ratio "$took" "${floor_took[$2]}" 'times the floor'
   print_row "$2"
   [[ -z $problem ]] || return 0
 
   measure h1 sync_again "$(read_sync .ended)"
   verify_mirror small
   add_speedup "$3" 2
+  add_ratio "$took" "${floor_took[$3]}" 'times the floor'
   print_row "$3"
 }
 
@@ -66,6 +88,7 @@ part_sync() {
     next_job="next sync of $images images"
     forget_images
     make_images small "$images"
+    time_floors "$rtt" "$job" "$next_job"
 
     if [[ -z $first_job ]]; then
       first_job=$job

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -20,6 +21,9 @@ type listPlan struct {
 	clients  int           // images that are pulled at once
 	parallel int           // blobs that a client fetches at once
 	interval time.Duration // the least time between the starts of two pulls
+
+	isHeadOnly bool // only the digest of each tag is requested
+	isEachOnce bool // a blob that several images have is fetched once
 }
 
 // pullList pulls all platforms of the image on each line "REPOSITORY TAG DIGEST" of list. It fails if a tag has another digest.
@@ -27,6 +31,12 @@ func pullList(ctx context.Context, prefix string, list io.Reader, plan listPlan)
 	client := http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: plan.clients * plan.parallel}}
 	pulls, ctx := errgroup.WithContext(ctx)
 	pulls.SetLimit(plan.clients)
+
+	var started sync.Map // the digests of the blobs
+	isWanted := func(blob v1.Descriptor) bool {
+		_, isRepeated := started.LoadOrStore(blob.Digest, true)
+		return !isRepeated || !plan.isEachOnce
+	}
 
 	lines := bufio.NewScanner(list)
 	for ctx.Err() == nil && lines.Scan() {
@@ -39,7 +49,13 @@ func pullList(ctx context.Context, prefix string, list io.Reader, plan listPlan)
 			}
 
 			p := &puller{client: client, repository: prefix + repository}
-			if err := p.pullAllPlatforms(ctx, tag, want, plan.parallel); err != nil {
+			var err error
+			if plan.isHeadOnly {
+				err = p.checkTag(ctx, tag, want)
+			} else {
+				err = p.pullAllPlatforms(ctx, tag, want, plan.parallel, isWanted)
+			}
+			if err != nil {
 				return fmt.Errorf("%s:%s: %w", repository, tag, err)
 			}
 			return nil
@@ -53,7 +69,23 @@ func pullList(ctx context.Context, prefix string, list io.Reader, plan listPlan)
 	return lines.Err()
 }
 
-func (p *puller) pullAllPlatforms(ctx context.Context, reference string, want digest.Digest, parallel int) error {
+// checkTag fails unless the response to a HEAD names the wanted digest.
+func (p *puller) checkTag(ctx context.Context, tag string, want digest.Digest) error {
+	resp, err := p.request(ctx, http.MethodHead, "/manifests/"+tag)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	if got := resp.Header.Get("Docker-Content-Digest"); got != want.String() {
+		return fmt.Errorf("the tag has digest %s, want %s", got, want)
+	}
+	return nil
+}
+
+func (p *puller) pullAllPlatforms(
+	ctx context.Context, reference string, want digest.Digest, parallel int, isWanted func(blob v1.Descriptor) bool,
+) error {
 	body, err := p.get(ctx, "/manifests/"+reference)
 	if err != nil {
 		return err
@@ -76,11 +108,13 @@ func (p *puller) pullAllPlatforms(ctx context.Context, reference string, want di
 	pulls, ctx := errgroup.WithContext(ctx)
 	pulls.SetLimit(parallel)
 	for _, child := range m.Manifests {
-		pulls.Go(func() error { return p.pullAllPlatforms(ctx, child.Digest.String(), child.Digest, parallel) })
+		pulls.Go(func() error { return p.pullAllPlatforms(ctx, child.Digest.String(), child.Digest, parallel, isWanted) })
 	}
 	if m.MediaType != v1.MediaTypeImageIndex {
 		for _, blob := range append([]v1.Descriptor{m.Config}, m.Layers...) {
-			pulls.Go(func() error { return p.blob(ctx, blob, sha256.New()) })
+			if isWanted(blob) {
+				pulls.Go(func() error { return p.blob(ctx, blob, sha256.New()) })
+			}
 		}
 	}
 	return pulls.Wait()

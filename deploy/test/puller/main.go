@@ -51,6 +51,8 @@ func main() {
 	listPrefix := flag.String("list", "", "pull the images on the input from below this URL, such as http://HOST:PORT/v2/")
 	clients := flag.Int("clients", 8, "with -list: how many images are pulled at once")
 	interval := flag.Duration("interval", 0, "with -list: the least time between the starts of two pulls")
+	isHeadOnly := flag.Bool("head", false, "with -list: request only the digest of each tag")
+	isEachOnce := flag.Bool("once", false, "with -list: fetch a blob once, however many images have it")
 	flag.Parse()
 
 	if *storage != "" {
@@ -65,7 +67,7 @@ func main() {
 	}
 
 	if *listPrefix != "" {
-		plan := listPlan{clients: *clients, parallel: *parallel, interval: *interval}
+		plan := listPlan{clients: *clients, parallel: *parallel, interval: *interval, isHeadOnly: *isHeadOnly, isEachOnce: *isEachOnce}
 		if err := pullList(context.Background(), *listPrefix, os.Stdin, plan); err != nil {
 			log.Fatal(err)
 		}
@@ -183,7 +185,16 @@ func (p *puller) image(ctx context.Context, tag string, parallel int) error {
 }
 
 func (p *puller) get(ctx context.Context, path string) (io.ReadCloser, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.repository+path, nil)
+	resp, err := p.request(ctx, http.MethodGet, path)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Body, nil
+}
+
+// request fails unless the status is 200.
+func (p *puller) request(ctx context.Context, method, path string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, method, p.repository+path, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +207,7 @@ func (p *puller) get(ctx context.Context, path string) (io.ReadCloser, error) {
 		_ = resp.Body.Close()
 		return nil, fmt.Errorf("get %s: %s", path, resp.Status)
 	}
-	return resp.Body, nil
+	return resp, nil
 }
 
 // blob fetches what d describes into sum.
@@ -206,7 +217,7 @@ func (p *puller) blob(ctx context.Context, d v1.Descriptor, sum hash.Hash) error
 		return err
 	}
 	defer body.Close()
-	if _, err := io.CopyBuffer(struct{ io.Writer }{sum}, body, make([]byte, 256<<10)); err != nil {
+	if _, err := io.CopyBuffer(struct{ io.Writer }{sum}, body, make([]byte, min(256<<10, max(d.Size, 1)))); err != nil {
 		return fmt.Errorf("read blob %s: %w", d.Digest, err)
 	}
 	if got := fmt.Sprintf("sha256:%x", sum.Sum(nil)); got != d.Digest.String() {
