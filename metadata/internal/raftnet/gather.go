@@ -17,6 +17,8 @@ const (
 	minGatherStep = 400 * time.Microsecond
 	// maxGatherStep holds if the last request was slow for another reason than distance.
 	maxGatherStep = 10 * time.Millisecond
+	// maxGatheredBytes limits how much later entries delay the first. They take half a second at 1 Mbit/s.
+	maxGatheredBytes = 64 << 10
 )
 
 // gatherEntries waits briefly, and adds to a request for member id what Raft has appended and committed meanwhile.
@@ -42,20 +44,22 @@ func (t *Transport) gatherEntries(id raft.ServerID, args *raft.AppendEntriesRequ
 		}
 	}
 
-	// Another leader may have replaced entries while they were read.
-	if t.cfg.Server.IsLeaderInTerm(args.Term) {
+	// Another leader may have replaced entries while they were read. A removed member gets none behind its removal.
+	if t.cfg.Server.IsLeaderInTerm(args.Term) && !t.isRemoved(id) {
 		args.Entries = entries
 		args.LeaderCommitIndex = commitIndex
 	}
 }
 
-// fillBatch returns batch, which follows the entry at previous, with later entries up to the size of Raft's own batches.
+// fillBatch returns batch, which follows the entry at previous, with the later entries that fit.
 func (t *Transport) fillBatch(previous uint64, batch []*raft.Log) []*raft.Log {
-	for len(batch) < RaftBatchEntries {
+	for room := maxGatheredBytes - encodedSize(batch...); len(batch) < RaftBatchEntries; {
 		next, ok := t.cfg.Server.ReadEntry(previous + uint64(len(batch)) + 1)
-		if !ok {
+		if !ok || encodedSize(next) > room {
 			break
 		}
+
+		room -= encodedSize(next)
 		batch = append(batch, next)
 	}
 	return batch

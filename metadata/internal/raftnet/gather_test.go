@@ -13,6 +13,7 @@ type growingLog struct {
 	fakeServer
 	began    time.Time
 	arrivals []time.Duration
+	size     int // of each entry as it is sent
 }
 
 func (l growingLog) readLastIndex() uint64 {
@@ -28,7 +29,7 @@ func (l growingLog) readLastIndex() uint64 {
 func (l growingLog) CommitIndex() uint64 { return l.readLastIndex() - 1 }
 
 func (l growingLog) ReadEntry(index uint64) (*raft.Log, bool) {
-	return &raft.Log{Index: index}, index <= l.readLastIndex()
+	return &raft.Log{Index: index, Data: make([]byte, max(l.size-entryOverhead, 0))}, index <= l.readLastIndex()
 }
 
 func TestWhatARequestGathers(t *testing.T) {
@@ -36,7 +37,9 @@ func TestWhatARequestGathers(t *testing.T) {
 	for name, row := range map[string]struct {
 		roundTrip time.Duration
 		arrivals  []time.Duration
+		size      int
 		isEmpty   bool
+		isRemoved bool
 		term      uint64 // of the request; 1 if omitted
 
 		wantEntries int
@@ -67,15 +70,27 @@ func TestWhatARequestGathers(t *testing.T) {
 			roundTrip: 200 * ms, arrivals: make([]time.Duration, 100),
 			wantEntries: RaftBatchEntries, wantCommit: 109, wantWait: 4 * ms,
 		},
-		"an earlier term": {
+		"entries that just fit": {
+			roundTrip: 200 * ms, arrivals: []time.Duration{ms, 5 * ms, 5 * ms}, size: maxGatheredBytes / 2, isEmpty: true,
+			wantEntries: 2, wantCommit: 12, wantWait: 12 * ms,
+		},
+		"a large entry": {
+			roundTrip: 200 * ms, arrivals: []time.Duration{ms}, size: maxGatheredBytes,
+			wantEntries: 1, wantCommit: 10, wantWait: 4 * ms,
+		},
+		"a removed member": {
+			roundTrip: 200 * ms, arrivals: []time.Duration{ms}, isRemoved: true,
+			wantEntries: 1, wantCommit: 8, wantWait: 8 * ms,
+		},
+		"another term": {
 			roundTrip: 200 * ms, arrivals: []time.Duration{ms}, term: 2,
 			wantEntries: 1, wantCommit: 8, wantWait: 8 * ms,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				server := growingLog{fakeServer: fakeServer{term: 1}, began: time.Now(), arrivals: row.arrivals}
-				tr := &Transport{cfg: Config{Server: server}}
+				server := growingLog{fakeServer: fakeServer{term: 1}, began: time.Now(), arrivals: row.arrivals, size: row.size}
+				tr := &Transport{cfg: Config{Server: server}, removed: map[raft.ServerID]bool{"there": row.isRemoved}}
 				tr.links.recordSuccess("there", testEntrySize, row.roundTrip)
 				args := &raft.AppendEntriesRequest{Term: max(row.term, 1), PrevLogEntry: 10, LeaderCommitIndex: 8}
 				if !row.isEmpty {
