@@ -129,7 +129,7 @@ func (s *server) restoreBlob(w http.ResponseWriter, r *http.Request) error {
 	return s.uploadMonolithicBlob(w, r, mux.Vars(r)["name"])
 }
 
-// relinkBlob handles POST /flotilla/v1/restore/blob?repo=&digest=&linked=. It stores the blob again from the bytes
+// relinkBlob handles POST /flotilla/v1/restore/blob?repo=&digest=. It stores the blob again from the bytes
 // that the mesh still has, and links it to the repository. A mount is not enough: a mount trusts a link even
 // if the copies are gone, and fails once the blob's last link has expired.
 func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
@@ -137,18 +137,6 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-
-	// Proving a miss takes a request to each member. An outdated replica only causes a needless upload.
-	if isSwitchOn(r, "linked") {
-		repos, err := s.Catalog.Linking(d, "", 1)
-		if err != nil {
-			return err
-		}
-		if len(repos) == 0 {
-			return oci.ErrBlobUnknown
-		}
-	}
-
 	ctx := r.Context()
 	repo := mux.Vars(r)["name"]
 	content, size, err := s.Blobs.OpenUncached(ctx, d)

@@ -101,12 +101,8 @@ func (c *Client) RestoreBlob(ctx context.Context, repo string, d digest.Digest, 
 // RelinkBlob is like RestoreBlob, with the bytes that the mesh still has. It fails if no
 // reachable member has them.
 func (c *Client) RelinkBlob(ctx context.Context, repo string, d digest.Digest) error {
-	return c.callTransfer(ctx, newRelinkRequest(repo, d))
-}
-
-func newRelinkRequest(repo string, d digest.Digest) request {
 	query := url.Values{"repo": {repo}, "digest": {d.String()}}
-	return request{method: http.MethodPost, path: restorePath + "/blob", query: query}
+	return c.callTransfer(ctx, request{method: http.MethodPost, path: restorePath + "/blob", query: query})
 }
 
 // RestoredManifest is a manifest for RestoreManifest.

@@ -38,9 +38,7 @@ func (c *Client) Pusher() *Pusher {
 // repository that has it, or "".
 func (p *Pusher) ReuseBlob(ctx context.Context, repo string, d digest.Digest, from string) (bool, error) {
 	if p.isOperator {
-		relink := newRelinkRequest(repo, d)
-		relink.query.Set("linked", "true") // most blobs of a push are new
-		err := p.client.callTransfer(ctx, relink)
+		err := p.client.RelinkBlob(ctx, repo, d)
 		if status := StatusCode(err); status == http.StatusNotFound || status == http.StatusServiceUnavailable || status == http.StatusBadRequest {
 			return false, nil // an upload also replaces a copy that is unreachable or damaged
 		}

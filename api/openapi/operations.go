@@ -361,9 +361,7 @@ func listBackupOperations() []operation {
 			params{repoParam()}, admin.RestoredTagStack{}, 204, nil},
 		{"PUT /restore/blob", "restoreBlob", forAdmins, "Store a blob in a repository",
 			params{repoParam(), blob}, rawBody{mediaTypes: []string{"application/octet-stream"}, description: "The blob."}, 201, nil},
-		{"POST /restore/blob", "relinkBlob", forAdmins, "Store a blob that the mesh still has in a repository", params{
-			repoParam(), blob, switchParam("linked", "Respond 404 at once unless a repository has the blob."),
-		}, nil, 201, nil},
+		{"POST /restore/blob", "relinkBlob", forAdmins, "Store a blob that the mesh still has in a repository", params{repoParam(), blob}, nil, 201, nil},
 		{"PUT /restore/manifest", "restoreManifest", forAdmins, "Store a manifest in a repository", params{
 			repoParam(), refParam(), listParam("tag", "The tags to set."), switchParam("overwrite", "Move mutable tags that point elsewhere, instead of responding 409."),
 			textParam("set", "When the tags were first pushed, in the format of RFC 3339. They keep that age."),

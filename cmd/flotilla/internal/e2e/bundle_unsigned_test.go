@@ -11,7 +11,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -74,33 +73,6 @@ func (s imageStore) encodeTar(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return out.String()
-}
-
-// An import does not search the members for each new blob. The restore of a repository does, because it may lack the bytes.
-func TestImportReusesOnlyLinkedBlobs(t *testing.T) {
-	t.Parallel()
-	n := startOperatedNode(t, node.Config{Name: "a"})
-	operator := (&cli.Remote{Server: n.cfg.Listen, SecretFile: n.cfg.SecretFile}).Client()
-	d := digest.FromString("layer")
-	expectReuse := func(want bool) {
-		t.Helper()
-		if isReused, err := operator.Pusher().ReuseBlob(t.Context(), "app", d, ""); isReused != want || err != nil {
-			t.Fatalf("reusing the blob gives %v and %v, want %v", isReused, err, want)
-		}
-	}
-	unlink := func(repo string) { n.client().request("DELETE", repo+"/blobs/"+d.String(), "", "", 202) }
-
-	if err := operator.RestoreBlob(t.Context(), "other", d, strings.NewReader("layer")); err != nil {
-		t.Fatal(err)
-	}
-	expectReuse(true)
-
-	unlink("other")
-	unlink("app")
-	expectReuse(false)
-	if err := operator.RelinkBlob(t.Context(), "app", d); err != nil {
-		t.Errorf("a restore does not find the unlinked blob: %v", err)
-	}
 }
 
 func TestImportFindsUnlistedSignatures(t *testing.T) {
