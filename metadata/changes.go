@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// Changes has what clients have asked for at the end of a Raft log. It includes commands that were never committed or were
-// rejected, because a stopped node cannot tell. Its JSON is a summary for nodes of other epochs.
+// Changes has what clients have asked for at the end of a Raft log. It includes commands that were never committed, because
+// a stopped node cannot tell, and rejected ones unless the state contradicts them. Its JSON is a summary for nodes of other epochs.
 type Changes struct {
 	// Logged has all changes of settings, and the newest change and deletion of each tag and digest, from the oldest.
 	Logged []LoggedChange `json:"-"`
@@ -54,7 +54,7 @@ func (c *Catalog) ListChanges(ctx context.Context, since Fork) (Changes, error) 
 	if err != nil {
 		return Changes{}, wrapReadError("snapshots", err)
 	}
-	log := changeLog{entries: c.logs, snapshots: snapshots, lastCommand: c.state.Last(), state: c.state}
+	log := changeLog{entries: c.logs, snapshots: snapshots, lastCommand: c.state.Last(), state: c.state, names: c.state}
 	return log.readChanges(since), nil
 }
 
@@ -64,12 +64,14 @@ type changeLog struct {
 	snapshots   []raftstore.SnapshotMeta
 	lastCommand Position
 	state       *state.State
+	names       nameResolver // has applied lastCommand; nil if no state has
 	isDamaged   bool
 }
 
 // readChanges returns the changes that are newer than since.
 func (l changeLog) readChanges(since Fork) (found Changes) {
 	changes, isComplete := l.readLog(since.Position)
+	changes = l.omitRejected(changes)
 	if !isComplete || l.isDamaged {
 		found.IsIncomplete = true
 		changes = l.addCompacted(changes, since.Time)
@@ -132,6 +134,7 @@ func (l changeLog) readLog(since Position) (changes []LoggedChange, isComplete b
 		}
 		isSeen[cmd.RequestId] = cmd.RequestId != ""
 		for _, change := range slices.Backward(listEffects(cmd)) {
+			change.index = index
 			changes = append(changes, change)
 		}
 	}

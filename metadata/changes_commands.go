@@ -36,6 +36,9 @@ type LoggedChange struct {
 	Audit *AuditEntry
 	// Edits have no Before. Their values may contain secrets. They are the present ones if the log lacks the change.
 	Edits []Edit
+
+	index     uint64 // of its log entry
+	isCurrent bool   // the state still has the tag or manifest that it has set
 }
 
 // listEffects returns what cmd does to images, settings and sites.
@@ -134,6 +137,14 @@ func addSettings(change LoggedChange, cmd *wire.Command) LoggedChange {
 // imageName has either a tag or a digest.
 type imageName struct{ repo, tag, digest string }
 
+// name returns the tag that c changes, or else its digest.
+func (c LoggedChange) name() imageName {
+	if c.Tag != "" {
+		return imageName{repo: c.Repo, tag: c.Tag}
+	}
+	return imageName{repo: c.Repo, digest: c.Digest}
+}
+
 // keepNewestStates takes changes from the newest to the oldest. It keeps those of settings, and the newest of each tag and
 // digest. It omits a manifest without a tag if a later change sets a tag on it, or on its index. Only a deletion replaces a
 // deletion, because any other change may have been rejected.
@@ -150,16 +161,13 @@ func keepNewestStates(changes []LoggedChange) (kept []LoggedChange) {
 		}
 
 		manifest := imageName{repo: c.Repo, digest: c.Digest}
-		own := manifest
-		if c.Tag != "" {
-			own = imageName{repo: c.Repo, tag: c.Tag}
-		}
+		own := c.name()
 		for _, child := range c.children {
 			isSettled[imageName{repo: c.Repo, digest: child}] = true
 		}
 
 		// The tag has gone with its manifest, unless it had moved on. It may still name an earlier one on the other side.
-		if at, hasGone := nextDeletion[manifest]; hasGone && c.Tag != "" && nextChange[own] <= at {
+		if at, hasGone := nextDeletion[manifest]; hasGone && c.Tag != "" && !c.isCurrent && nextChange[own] <= at {
 			tag := c.Tag
 			c = changes[at]
 			c.Tag = tag

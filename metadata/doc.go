@@ -59,6 +59,7 @@
 //	changes.go             the changes in a log that another copy of the mesh lacks
 //	changes_commands.go    what each command does to images and settings
 //	changes_compacted.go   the revocations that only the audit trail and the history still have
+//	changes_rejected.go    leaves out the changes of images that the state contradicts
 //	resync.go              replaces corrupt or diverged metadata with the leader's
 //	resync_wait.go         keeps and serves the old metadata until its replacement is certain
 //	resync_votes.go        limits the vote of a node that has lost entries

@@ -30,7 +30,9 @@ func (r *recovery) preview() (out Recovered, err error) {
 	}
 	run := r.state.DryRun()
 	defer run.Close()
+	var names nameResolver = run
 	if len(metas) > 0 && r.state.Applied() < metas[0].Applied {
+		names = nil // addSnapshot loads no tags
 		if err := r.addSnapshot(run, metas[0].ID); err != nil {
 			return out, err
 		}
@@ -56,7 +58,10 @@ func (r *recovery) preview() (out Recovered, err error) {
 		}
 	}
 	if r.cfg.Since != nil {
-		log := changeLog{entries: r.logs, snapshots: metas, lastCommand: out.LastCommand, state: r.state, isDamaged: r.damagedLog != nil}
+		log := changeLog{
+			entries: r.logs, snapshots: metas, lastCommand: out.LastCommand,
+			state: r.state, names: names, isDamaged: r.damagedLog != nil,
+		}
 		out.Changes = log.readChanges(*r.cfg.Since)
 	}
 	if r.damagedLog != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
 )
 
 // OpenReadOnly opens an existing state without modifying its files.
@@ -98,6 +99,11 @@ func (r *DryRun) Applied() (index uint64, logTime time.Time) {
 
 // Roster returns the cluster record and the members after the entries applied so far.
 func (r *DryRun) Roster() (*Roster, error) { return loadRoster(r.t.batch) }
+
+// ResolveName is State.ResolveName after the entries applied so far.
+func (r *DryRun) ResolveName(repo, tag string, d digest.Digest) (digest.Digest, error) {
+	return resolveName(r.t.batch, repo, tag, d)
+}
 
 // Checkpoint returns the state after the entries applied so far. It is valid until r is closed, and needs no Close of its own.
 func (r *DryRun) Checkpoint() (*Checkpoint, error) {

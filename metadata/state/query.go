@@ -95,6 +95,36 @@ func (s *State) resolveTag(repo, tag string) (d digest.Digest, ok bool, err erro
 		return "", false, err
 	}
 	defer s.mu.RUnlock()
+	return readTagDigest(db, repo, tag)
+}
+
+// ResolveName returns the manifest that tag names, or without a tag d if repo has that manifest, or else "".
+func (s *State) ResolveName(repo, tag string, d digest.Digest) (digest.Digest, error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return "", err
+	}
+	defer s.mu.RUnlock()
+	return resolveName(db, repo, tag, d)
+}
+
+func resolveName(db pebble.Reader, repo, tag string, d digest.Digest) (digest.Digest, error) {
+	if tag != "" {
+		tagged, _, err := readTagDigest(db, repo, tag)
+		return tagged, err
+	}
+
+	id, isValid := parseDigest(string(d))
+	if !isValid {
+		return "", nil
+	}
+	if exists, err := get(db, repoKey(repo, kindManifest, string(id)), nil); !exists || err != nil {
+		return "", err
+	}
+	return d, nil
+}
+
+func readTagDigest(db pebble.Reader, repo, tag string) (d digest.Digest, ok bool, err error) {
 	ok, err = get(db, repoKey(repo, kindTag, tag), func(v []byte) error {
 		d = formatDigest(v)
 		if d == "" {
