@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -411,6 +412,81 @@ func (c *cluster) sendSlowly(isDone <-chan struct{}, i int) {
 			_, _ = blanks.Write(bytes.Repeat([]byte(" "), 1024))
 		}
 	}
+}
+
+// A build host, or a proxy in front of the node, has a download and an upload on one HTTP/2 connection.
+func TestFailoverEndsAPushButNotThePullsOfItsConnection(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const a, b, withTLS = 0, 1, 2
+		cert, key := writePair(t, t.TempDir(), 1)
+		m := newZonedMesh(t, "abb", func(cfg *Config) {
+			cfg.NoVote = cfg.Zone == "b"
+			if cfg.Name == "n2" {
+				cfg.TLSCert = cert
+				cfg.TLSKey = key
+			}
+		})
+		large := newImage(1 << 20)
+		m.push(a, "large", "v1", large)
+		m.heal("all copies", m.others(), func() error {
+			_, err := os.Stat(m.blobFile(withTLS, large.layer()))
+			return err
+		})
+
+		// The small window keeps the rest of the download at the node.
+		transport := simnet.Of(t).NewTransport()
+		transport.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
+		transport.ForceAttemptHTTP2 = true
+		transport.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 16 << 10}
+		defer transport.CloseIdleConnections()
+		host := &http.Client{Transport: transport}
+		origin := "https://" + m.nodes[withTLS].Addr()
+
+		pull, err := host.Get(origin + "/v2/large/blobs/" + large.layer().String())
+		if err != nil || pull.StatusCode != http.StatusOK || pull.ProtoMajor != 2 {
+			t.Fatalf("the download begins with %+v, %v; want status 200 over HTTP/2", pull, err)
+		}
+		defer pull.Body.Close()
+		upload, err := host.Post(origin+"/v2/large/blobs/uploads/", "", nil)
+		if err != nil || upload.StatusCode != http.StatusAccepted {
+			t.Fatalf("the upload begins with %+v, %v; want status 202", upload, err)
+		}
+		_ = upload.Body.Close()
+
+		body, sender := io.Pipe()
+		push, _ := http.NewRequest(http.MethodPatch, origin+upload.Header.Get("Location"), body)
+		pushErr := make(chan error, 1)
+		go func() {
+			resp, err := host.Do(push)
+			if err == nil {
+				_ = resp.Body.Close()
+			}
+			pushErr <- err
+		}()
+
+		_, _ = sender.Write([]byte{0})
+		m.kill(a)
+		m.awaitNoLeader(b, withTLS)
+		m.startFailover(b, "b")
+
+		// Both requests make progress until the node ends the push, so that no timeout of an idle client does that.
+		var got bytes.Buffer
+		for len(pushErr) == 0 && err == nil {
+			_, _ = sender.Write([]byte{0})
+			_, err = io.CopyN(&got, pull.Body, 8<<10)
+			time.Sleep(time.Second)
+		}
+		_ = sender.Close()
+		if <-pushErr == nil {
+			t.Error("the push has got an answer, want the restart to end it")
+		}
+
+		m.awaitFailover(b, "b")
+		if _, err := io.Copy(&got, pull.Body); err != nil || !bytes.Equal(got.Bytes(), large.blobs[large.layer()]) {
+			t.Errorf("the download has ended after %d bytes with %v, want the whole layer", got.Len(), err)
+		}
+	})
 }
 
 func (m *zonedMesh) readLossFile(i int) string {
