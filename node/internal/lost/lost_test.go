@@ -58,7 +58,7 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 		{block("d", "a\x1b[2J"), Revocation, "app@d", ""},
 		{edit("block/d", "", "", `{"repository": "app", "digest": "d", "reason": "r"}`), Revocation, "app@d", "block add app@d --reason r --only-index"},
 		{edit("block/d", "", `{"repository": "app", "digest": "d"}`, ""), Setting, "app@d", "block remove d"},
-		{edit("auth/account/ci", "", "", robot), Setting, "robot ci", ""},
+		{edit("auth/account/ci", "", "", robot), Setting, "robot ci", "robot add ci"},
 		{edit("auth/account/ci", "", `{"kind": "robot"}`, ""), Revocation, "robot ci", "robot remove ci"},
 		{edit("auth/account/ci", "hash", "(hidden)", robot), Revocation, "robot ci", "robot rotate ci"},
 		{slowRotation, Revocation, "robot ci", "robot rotate ci --keep-old 24h0m0s"},
@@ -78,6 +78,18 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 		{edit("bundle-trust/k", "", "{}", ""), Revocation, "bundle-trust/k", "bundle trust k --remove"},
 		{edit("auth/policy", "rules[0]", "{}", "{}"), Revocation, "auth/policy", ""},
 		{edit("quota/q", "", "", "{}"), Setting, "quota/q", ""},
+		{edit("upstream/u", "", "", `{"host": "u", "username": "ann", "sealed": "SECRET"}`), Setting, "upstream/u", ""},
+		{edit("upstream/u", "removed", "", `{"host": "u", "removed": true}`), Revocation, "upstream/u", "upstream remove u"},
+		{edit("upstream/u", "removed", "true", `{"host": "u", "deny": ["a"]}`), Setting, "upstream/u", "upstream add u --deny=a"},
+		{edit("webhook/w", "", "", `{"name": "w", "url": "https://h/SECRET"}`), Setting, "webhook/w", ""},
+		{edit("webhook/w", "sealedSecret", "(hidden)", `{"name": "w", "sealedSecret": "SECRET"}`), Revocation, "webhook/w", ""},
+		{edit("site-pin/p", "", `{"list": "l", "names": "a…`, ""), Revocation, "site-pin/p", ""},
+		{edit("site-pin/p", "", "", `{"site": "s", "list": "l", "names": "a\u001b"}`), Setting, "site-pin/p", ""},
+		{edit("site/s", "settings.resume.hash", "paused", robot), Setting, "site s", ""},
+		{edit("bundle-trust/k", "", "", `{"public": "p", "allow": ["a"]}`), Setting, "bundle-trust/k", "bundle trust p --allow=a"},
+		{edit("site-identity/i", "url", "", `{"url": "https://h"}`), Revocation, "site-identity/i", "edge trust set --url=https://h"},
+		{edit("theft/t", "", "", robot), Revocation, "theft/t", "secret declare-theft --yes"},
+		{edit("!open", "open", "true", `{"open": false}`), Revocation, "!open", "settings set open false"},
 		{enrolment, Setting, "site/s", ""},
 		{image(metadata.ActionDelete, "app", "v"), Revocation, "app:v", "rm app:v --yes"},
 		{image(metadata.ActionPush, "app", "v"), Image, "app:v", "restore b.tar --repo app --tag v --overwrite-tags --yes"},
@@ -121,6 +133,28 @@ func TestCommandsInTheirOrderEndWithTheLastState(t *testing.T) {
 		if got := strings.Join(verbs, " "); got != want {
 			t.Errorf("the commands are %q, want %q", got, want)
 		}
+	}
+}
+
+func TestReportNamesWhatTheCommandsLeaveOut(t *testing.T) {
+	applied := edit("auth/policy", "rules[0]", "{}", "{}")
+	applied.Audit.Details, _ = json.Marshal(admin.AuditDetails{Diff: []admin.AuditChange{
+		{Key: "auth/policy", Field: "rules[0]", Before: "{}"},
+		{Key: "auth/account/ci", Before: `{"kind": "robot"}`},
+	}})
+
+	text := NewReport(List([]metadata.LoggedChange{applied}), false, "").Format()
+	if !strings.Contains(text, "    flotilla robot remove ci\n    repeat by hand: auth/policy\n") {
+		t.Errorf("the report of a removed rule and robot is\n%s\nwant the robot's command, and the policy left to the operator", text)
+	}
+}
+
+func TestReportDoesNotAskToLiftARenewedBlock(t *testing.T) {
+	logged := []metadata.LoggedChange{edit("block/d", "", `{"digest": "d"}`, ""), block("d", "r")}
+
+	text := NewReport(List(logged), false, "").Format()
+	if strings.Contains(text, "by hand") || !strings.Contains(text, "replaces this one") {
+		t.Errorf("the report of a lifted and renewed block is\n%s\nwant it to say that the lifting is replaced", text)
 	}
 }
 

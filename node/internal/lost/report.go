@@ -86,6 +86,9 @@ func (r Report) Format() string {
 		c.format(&b)
 	}
 
+	if slices.ContainsFunc(r.Changes, func(c Change) bool { return len(c.ByHand) > 0 }) {
+		b.WriteString("\nTo repeat a change of a setting by hand, edit the output of flotilla get --all, and pass it to flotilla apply -f.\n")
+	}
 	if r.IsIncomplete {
 		b.WriteString("\nThe list is incomplete: a part of the log is gone, or was not compared. Further revocations may be lost.\n" +
 			"Changes in the second of the last contact may be listed, although the recovered mesh has them.\n")
@@ -120,7 +123,12 @@ func (c Change) format(b *strings.Builder) {
 	for _, command := range c.Commands {
 		fmt.Fprintf(b, "    %s\n", command)
 	}
-	if len(c.Commands) == 0 {
+	if c.IsSuperseded {
+		b.WriteString("    a later change among the revocations includes or replaces this one\n")
+	}
+	if len(c.ByHand) > 0 {
+		fmt.Fprintf(b, "    repeat by hand: %s\n", admin.QuoteIfUnprintable(strings.Join(c.ByHand, ", ")))
+	} else if len(c.Commands) == 0 && !c.IsSuperseded {
 		b.WriteString("    repeat this change by hand\n")
 	}
 }
