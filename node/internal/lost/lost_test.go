@@ -47,6 +47,11 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 	liftedLater.Audit.Details, _ = json.Marshal(admin.AuditDetails{Diff: []admin.AuditChange{
 		{Key: "block/d", After: `{"repository": "app", "digest": "d", "reason": "r"}`},
 	}})
+	newLogin := edit("upstream/u", "url", "", `{"host": "u", "url": "https://h", "sealed": "SECRET"}`)
+	newLogin.Audit.Details, _ = json.Marshal(admin.AuditDetails{Diff: []admin.AuditChange{
+		{Key: "upstream/u", Field: "url", After: "https://h"},
+		{Key: "upstream/u", Field: "sealed", Before: "(hidden)", After: "(hidden)"},
+	}})
 	enrolment := metadata.LoggedChange{Action: metadata.ActionConfigure, Edits: []metadata.Edit{{Key: "site/s", After: []byte(robot)}}}
 
 	for _, row := range []struct {
@@ -79,6 +84,7 @@ func TestEachChangeHasItsKindAndItsCommand(t *testing.T) {
 		{edit("auth/policy", "rules[0]", "{}", "{}"), Revocation, "auth/policy", ""},
 		{edit("quota/q", "", "", "{}"), Setting, "quota/q", ""},
 		{edit("upstream/u", "", "", `{"host": "u", "username": "ann", "sealed": "SECRET"}`), Setting, "upstream/u", ""},
+		{newLogin, Revocation, "upstream/u", ""},
 		{edit("upstream/u", "removed", "", `{"host": "u", "removed": true}`), Revocation, "upstream/u", "upstream remove u"},
 		{edit("upstream/u", "removed", "true", `{"host": "u", "deny": ["a"]}`), Setting, "upstream/u", "upstream add u --deny=a"},
 		{edit("webhook/w", "", "", `{"name": "w", "url": "https://h/SECRET"}`), Setting, "webhook/w", ""},

@@ -190,7 +190,7 @@ const (
 	namesFromInput = "--images=-"
 )
 
-// repeat returns the command for e, if there is one, and whether that covers all of e.
+// repeat returns the command for e. An edit of only derived fields is covered without one.
 func (r recipe) repeat(e settingEdit) (commands []string, isCovered bool) {
 	template := r.set
 	fields := e.fields
@@ -218,21 +218,21 @@ func (r recipe) repeat(e settingEdit) (commands []string, isCovered bool) {
 	fields = slices.DeleteFunc(slices.Clone(fields), func(field string) bool {
 		return slices.Contains(named, field) || r.isDerived(field)
 	})
-	flags, isCovered := r.formatFlags(e, fields)
 
-	// A setting that is added without one of its fields could allow more than the lost one did.
-	if !isCovered && isWhole {
+	// A part of an edit could do harm, such as a new URL with the old password.
+	flags, isCovered := r.formatFlags(e, fields)
+	if !isCovered {
 		return nil, false
 	}
 	if len(flags) == 0 && !isWhole && !e.isRemoved {
-		return nil, isCovered
+		return nil, true
 	}
 
 	commands = appendCommand(nil, slices.Concat(words, flags)...)
 	if slices.Contains(flags, namesFromInput) {
 		commands = addInput(commands, strings.Split(strings.TrimSpace(decode[string](e.values[namesField])), "\n"))
 	}
-	return commands, isCovered && len(commands) > 0
+	return commands, len(commands) > 0
 }
 
 func (r recipe) isDerived(field string) bool {
@@ -240,16 +240,21 @@ func (r recipe) isDerived(field string) bool {
 }
 
 func (r recipe) formatFlags(e settingEdit, fields []string) (arguments []string, isCovered bool) {
-	isCovered = true
 	for _, field := range slices.Compact(slices.Sorted(slices.Values(fields))) {
 		var formatted []string
 		if format := r.flags[field]; format != nil {
 			formatted = format(e, e.values[field])
 		}
-		isCovered = isCovered && len(formatted) > 0
-		arguments = append(arguments, formatted...)
+		if len(formatted) == 0 {
+			return nil, false
+		}
+
+		// Two fields may share a flag.
+		if !slices.Contains(arguments, formatted[0]) {
+			arguments = append(arguments, formatted...)
+		}
 	}
-	return slices.Compact(arguments), isCovered
+	return arguments, true
 }
 
 // expandTemplate also returns the fields that it has used.
