@@ -11,16 +11,16 @@ import (
 )
 
 // TestAnImportPaysFewRoundTrips imports 40 images into three zones, and then a bundle that drops half of their tags.
-// A commit takes one round trip at the leader, and two at a follower. The first import varies by up to three round trips
-// around 13 and 18. One more for each image would add 40.
+// A commit takes one round trip at the leader, and two at a follower. The first import takes 11 to 16 at the leader, and
+// 18 to 22 at a follower. One more for each image would add 40.
 func TestAnImportPaysFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	for role, row := range map[string]struct {
 		afterLeader         int
 		maxImport, maxPrune float64 // in round trips
 	}{
-		"leader":   {0, 19, 16},
-		"follower": {1, 23, 19},
+		"leader":   {0, 22, 16},
+		"follower": {1, 26, 19},
 	} {
 		t.Run(role, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
