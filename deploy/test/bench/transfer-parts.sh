@@ -80,9 +80,9 @@ time_sync() {
   print_row "$3"
 }
 
-# At the later sizes, only the peers run that were best at the first.
+# At the later sizes, each peer runs only with the number of jobs that has won at the first. Another peer may win there.
 part_sync() {
-  local rtt=${TRANSFER_RTT:-50} images job next_job first_job='' first_next_job name jobs
+  local rtt=${TRANSFER_RTT:-50} images job next_job first_job=''
   for images in ${TRANSFER_IMAGES:-200 2000}; do
     job="sync of $images images, $rtt ms"
     next_job="next sync of $images images"
@@ -92,18 +92,13 @@ part_sync() {
 
     if [[ -z $first_job ]]; then
       first_job=$job
-      first_next_job=$next_job
       try_peers "$rtt" "$job" "$next_job"
       for_builds time_sync "$rtt" "$job" "$next_job"
       continue
     fi
 
     if [[ -n ${best_peer[$first_job]:-} ]]; then
-      start_target "$rtt"
-      read -r name jobs <<<"${best_peer[$first_job]}"
-      time_peer "$job" "$name" "$jobs"
-      read -r name jobs <<<"${best_peer[$first_next_job]}"
-      time_peer "$next_job" "$name" "$jobs"
+      TRANSFER_JOBS=${best_peer[$first_job]#* } try_peers "$rtt" "$job" "$next_job"
     fi
     time_sync "$rtt" "$job" "$next_job"
   done
