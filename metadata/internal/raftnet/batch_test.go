@@ -147,3 +147,19 @@ func TestWhereAnExtendedBatchEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestEachMemberKeepsItsEstimateUntilItIsRemoved(t *testing.T) {
+	tr := &Transport{removed: map[raft.ServerID]bool{}}
+	tr.links.recordSuccess("there", 1000, time.Second)
+	tr.links.recordSuccess("other", 1, time.Second)
+	tr.links.recordSuccess("there", 1, targetBatchDuration)
+	want := linkEstimate{budget: 2000, roundTrip: targetBatchDuration}
+	if got := tr.links.get("there"); got != want {
+		t.Errorf("after a small request that was in time, the estimate is %+v, want %+v", got, want)
+	}
+
+	tr.OnPeerChange("there", true)
+	if got := tr.links.get("there"); got != (linkEstimate{}) {
+		t.Errorf("a removed member has the estimate %+v, want none", got)
+	}
+}
