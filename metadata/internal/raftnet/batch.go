@@ -44,7 +44,8 @@ func encodedSize(entries ...*raft.Log) (size int) {
 	return size
 }
 
-// linkEstimate is what the requests to one member have shown of its link. The zero value stands for an unknown link.
+// linkEstimate holds the capacity and the round trip of the link to one member, as AppendEntries requests have measured
+// them. The zero value stands for an unknown link.
 type linkEstimate struct {
 	budget    int           // bytes that the link carries within targetBatchDuration
 	roundTrip time.Duration // of the last request
@@ -92,19 +93,23 @@ func (t *Transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log
 	if len(batch) < RaftBatchEntries || t.isRemoved(id) {
 		return batch
 	}
-	extended := batch
-	for room := t.links.get(id).budget - encodedSize(batch...); room > 0 && len(extended) < maxBatchEntries; {
-		next, ok := t.cfg.Server.ReadEntry(extended[len(extended)-1].Index + 1)
-		if !ok {
-			break
-		}
-		room -= encodedSize(next)
-		if room >= 0 {
-			extended = append(extended, next)
-		}
-	}
+	extended := t.fillBatch(batch[0].Index-1, batch, maxBatchEntries, t.links.get(id).budget)
 	if !t.cfg.Server.IsLeaderInTerm(term) { // another leader may have replaced entries while they were read
 		return batch
 	}
 	return extended
+}
+
+// fillBatch returns batch, which follows the entry at previous, with the later entries that fit into both limits.
+func (t *Transport) fillBatch(previous uint64, batch []*raft.Log, maxEntries, maxBytes int) []*raft.Log {
+	for room := maxBytes - encodedSize(batch...); room > 0 && len(batch) < maxEntries; {
+		next, ok := t.cfg.Server.ReadEntry(previous + uint64(len(batch)) + 1)
+		if !ok || encodedSize(next) > room {
+			break
+		}
+
+		room -= encodedSize(next)
+		batch = append(batch, next)
+	}
+	return batch
 }

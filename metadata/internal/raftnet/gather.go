@@ -38,7 +38,7 @@ func (t *Transport) gatherEntries(id raft.ServerID, args *raft.AppendEntriesRequ
 		commitIndex = t.cfg.Server.CommitIndex()
 
 		known := len(entries)
-		entries = t.fillBatch(args.PrevLogEntry, entries)
+		entries = t.fillBatch(args.PrevLogEntry, entries, RaftBatchEntries, maxGatheredBytes)
 		if len(entries) == known {
 			break
 		}
@@ -49,18 +49,4 @@ func (t *Transport) gatherEntries(id raft.ServerID, args *raft.AppendEntriesRequ
 		args.Entries = entries
 		args.LeaderCommitIndex = commitIndex
 	}
-}
-
-// fillBatch returns batch, which follows the entry at previous, with the later entries that fit.
-func (t *Transport) fillBatch(previous uint64, batch []*raft.Log) []*raft.Log {
-	for room := maxGatheredBytes - encodedSize(batch...); len(batch) < RaftBatchEntries; {
-		next, ok := t.cfg.Server.ReadEntry(previous + uint64(len(batch)) + 1)
-		if !ok || encodedSize(next) > room {
-			break
-		}
-
-		room -= encodedSize(next)
-		batch = append(batch, next)
-	}
-	return batch
 }
