@@ -136,6 +136,18 @@ func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	return b.replicateStaged(ctx, d, "", b.stagedUploads.finish(key, d))
 }
 
+// ExpectBlobs says that a bulk job is about to call Put for blobs of these sizes, so that connections to other zones are
+// opened meanwhile.
+func (b *Blobs) ExpectBlobs(ctx context.Context, sizes []int64) {
+	tiny := 0
+	for _, size := range sizes {
+		if size <= download.TinyBlobSize {
+			tiny++
+		}
+	}
+	b.peers.OpenSharedConnections(ctx, tiny)
+}
+
 // Renew marks d, which Put stored earlier, as used on this node and on its owners, and sends it to
 // owners that lack it. It returns ErrOverdue if the local copy is gone.
 func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {

@@ -363,10 +363,17 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		return relayed, err
 	}
 	waiter := &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.isRepair, Size: p.size}
+	waiter.SharesConnection = p.size > 0 && p.size <= download.TinyBlobSize && p.b.peers.SharesConnections(ctx, n.ID)
 	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, waiter, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
+	if waiter.SharesConnection {
+		var release func()
+		ctx, release = p.b.peers.ChooseConnection(ctx, n.ID)
+		defer release()
+	}
+
 	created := false
 	ctx, elapsed := startClockAtConnection(ctx)
 	defer func() { queue.Release(waiter, created, elapsed()) }()

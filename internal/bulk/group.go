@@ -51,9 +51,14 @@ type Group struct {
 
 // NewGroup returns a group whose transfers end with ctx.
 func (b Budget) NewGroup(ctx context.Context) *Group {
-	running, ctx := errgroup.WithContext(ctx)
+	running, ctx := errgroup.WithContext(context.WithValue(ctx, inGroupKey{}, true))
 	return &Group{budget: b, ctx: ctx, running: running, backlog: newBacklog()}
 }
+
+type inGroupKey struct{}
+
+// IsInGroup reports whether ctx belongs to a transfer of a Group, and so probably to one of many.
+func IsInGroup(ctx context.Context) bool { return ctx.Value(inGroupKey{}) != nil }
 
 // Context ends when a transfer fails, and with Wait.
 func (g *Group) Context() context.Context { return g.ctx }

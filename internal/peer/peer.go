@@ -224,3 +224,17 @@ func Caller(ctx context.Context) string {
 	id, _ := ctx.Value(callerKey{}).(string)
 	return id
 }
+
+type sharedConnectionKey struct{}
+
+// WithSharedConnection returns a context whose requests use the connection to their node that has this number, from 1.
+// That spares small requests their handshakes, but each may wait behind the bodies of others.
+func WithSharedConnection(ctx context.Context, number int) context.Context {
+	return context.WithValue(ctx, sharedConnectionKey{}, number)
+}
+
+// SharedConnection returns the number that WithSharedConnection stored, or 0 if a request needs its own connection.
+func SharedConnection(ctx context.Context) int {
+	number, _ := ctx.Value(sharedConnectionKey{}).(int)
+	return number
+}

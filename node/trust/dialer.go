@@ -83,7 +83,11 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: d.Trust}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, []string{proto}, func(who Identity, proto string) error {
+	protos := []string{proto}
+	if proto == ProtoHTTP2 {
+		protos = append(protos, ProtoHTTP) // all that a node of 0.10.0 speaks
+	}
+	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
 		peer = who
 		return check(who, proto)
 	})
@@ -91,7 +95,7 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 		// The TCP handshake succeeded, and TLS handshake packets are larger.
 		err = fmt.Errorf("%w: small packets pass, large ones may not: check the MTU", err)
 	}
-	if err == nil && proto == ProtoHTTP {
+	if err == nil && isHTTP(proto) {
 		err = d.Trust.trackConn(raw, peer)
 	}
 	if err != nil {
@@ -105,27 +109,40 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 }
 
 // Client returns an HTTP client for URLs of the form https://ID/path. It uses HTTP/1.1, because one
-// connection per transfer moves bulk data faster than multiplexed streams.
+// connection per transfer moves bulk data faster than multiplexed streams. Only the requests of
+// peer.WithSharedConnection use HTTP/2.
 func (d *Dialer) Client(strict bool) *http.Client {
+	exclusive := d.newTransport(ProtoHTTP, strict)
+	exclusive.MaxIdleConnsPerHost = 256 // a handshake costs more than an idle connection
+	exclusive.WriteBufferSize = 64 << 10
+	exclusive.ReadBufferSize = 64 << 10
+
+	shared := d.newTransport(ProtoHTTP2, strict)
+	shared.ForceAttemptHTTP2 = true
+	shared.MaxConnsPerHost = 1 // or each request would dial until the first handshake has ended
+	shared.HTTP2.PingTimeout = sharedPingTimeout
+
+	return &http.Client{
+		Transport:     &peerTransport{exclusive: exclusive, shared: shared},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+}
+
+func (d *Dialer) newTransport(proto string, strict bool) *http.Transport {
 	transport := d.Network.NewTransport(network.Peer, nil).Transport
+	transport.ExpectContinueTimeout = 5 * time.Second
+	transport.DisableCompression = true
 	transport.DialTLSContext = func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		id, _, err := net.SplitHostPort(hostport)
 		if err != nil {
 			return nil, err
 		}
-		conn, err := d.Dial(ctx, id, ProtoHTTP, strict)
-		if err != nil {
-			return nil, err
+
+		conn, err := d.Dial(ctx, id, proto, strict)
+		if err != nil || proto == ProtoHTTP2 { // a wrapper would hide the negotiated protocol
+			return conn, err
 		}
 		return tlsbatch.Client(conn), nil
 	}
-	transport.MaxIdleConnsPerHost = 256 // a handshake costs more than an idle connection
-	transport.ExpectContinueTimeout = 5 * time.Second
-	transport.WriteBufferSize = 64 << 10
-	transport.ReadBufferSize = 64 << 10
-	transport.DisableCompression = true
-	return &http.Client{
-		Transport:     &peerTransport{template: transport},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}
+	return transport
 }

@@ -6,7 +6,7 @@
 //	seal.go     encrypts values so that only members can read them
 //	port.go     the peer port: accepts connections and routes them by protocol
 //	dialer.go   dials nodes by ID, and provides the HTTP client for peers
-//	transport.go  the pools of HTTP connections to each node
+//	transport.go  the pools of HTTP connections to each node, and its shared connections
 //	deflate.go  compresses Raft streams
 //	batch.go    sends the TLS records of a large write together
 //	conns.go    tracks open connections, and closes those of removed members

@@ -131,8 +131,9 @@ func (p *Port) handleConn(conn net.Conn) {
 	defer cancel()
 	var peer Identity
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: p.trust, inbound: true}
-	// The server's order decides. ProtoCall comes first, because callers also offer HTTP.
-	tc, err := p.trust.Handshake(ctx, tls.Server, raw, []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
+	// The server's order decides. ProtoCall and ProtoHTTP2 precede ProtoHTTP, which their clients also offer.
+	protos := []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP2, ProtoHTTP}
+	tc, err := p.trust.Handshake(ctx, tls.Server, raw, protos, func(who Identity, proto string) error {
 		if isRaft(proto) && !who.Member {
 			return ErrNotMember
 		}
@@ -143,7 +144,7 @@ func (p *Port) handleConn(conn net.Conn) {
 	if err == nil && proto != ProtoCall { // reporting a closed call to Trust.Left would make both nodes call each other forever
 		raw.peerID = peer.ID
 	}
-	if err == nil && proto == ProtoHTTP {
+	if err == nil && isHTTP(proto) {
 		err = p.trust.trackConn(raw, peer)
 	}
 	switch {

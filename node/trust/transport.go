@@ -8,15 +8,26 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 )
 
-// minSilence is how long a cancelled request must have waited to cast doubt on the other connections to its node.
-const minSilence = 2 * time.Second
+const (
+	// minSilence is how long a cancelled request must have waited to cast doubt on the other connections to its node.
+	minSilence = 2 * time.Second
+	// sharedPingTimeout is long, because a ping waits behind the bodies that a slow link has yet to carry.
+	sharedPingTimeout = 30 * time.Second
+)
 
 // peerTransport has a pool of connections for each node, so that a silent node costs no handshakes with the others.
 type peerTransport struct {
-	template *http.Transport
-	pools    sync.Map // node ID -> *http.Transport
+	exclusive, shared *http.Transport // the templates of the pools
+	pools             sync.Map        // poolKey -> *http.Transport
+}
+
+// poolKey names a node's pool of exclusive connections, or one of its shared connections.
+type poolKey struct {
+	node   string
+	shared int // see peer.SharedConnection
 }
 
 // RoundTrip implements http.RoundTripper. It forwards the context's request ID, so that a client request has the same ID
@@ -33,7 +44,7 @@ func (t *peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.Header = r.Header.Clone()
 		r.Header.Set(RequestHeader, id)
 	}
-	pool := t.obtainPool(r.URL.Host)
+	pool := t.obtainPool(poolKey{r.URL.Host, peer.SharedConnection(ctx)})
 	began := time.Now()
 	resp, err := pool.RoundTrip(r)
 	if err != nil && isSuspect.Load() && time.Since(began) >= minSilence {
@@ -42,10 +53,15 @@ func (t *peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-func (t *peerTransport) obtainPool(id string) *http.Transport {
-	pool, ok := t.pools.Load(id)
+func (t *peerTransport) obtainPool(key poolKey) *http.Transport {
+	template := t.exclusive
+	if key.shared > 0 {
+		template = t.shared
+	}
+
+	pool, ok := t.pools.Load(key)
 	if !ok {
-		pool, _ = t.pools.LoadOrStore(id, t.template.Clone())
+		pool, _ = t.pools.LoadOrStore(key, template.Clone())
 	}
 	return pool.(*http.Transport)
 }

@@ -30,8 +30,11 @@ const (
 	ProtoRaft         = "flotilla-raft/1"
 	ProtoRaftDeflated = "flotilla-raft-deflate/1" // compressed Raft, used between zones
 	ProtoHTTP         = "http/1.1"
+	ProtoHTTP2        = "h2"              // for requests that share connections; see peer.WithSharedConnection
 	ProtoCall         = "flotilla-call/1" // unauthenticated, for nodes that may not share a secret
 )
+
+func isHTTP(proto string) bool { return proto == ProtoHTTP || proto == ProtoHTTP2 }
 
 // isRaft reports whether proto is one of the Raft protocols, which only members may use.
 func isRaft(proto string) bool { return proto == ProtoRaft || proto == ProtoRaftDeflated }

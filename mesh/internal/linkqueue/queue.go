@@ -22,6 +22,8 @@ const (
 	maxWindow     = 4 << 20
 	// minWindowShare is the least that a copy takes of the window. It is about the size of a handshake.
 	minWindowShare = 4 << 10
+	// sharedCopiesPerShare is how many copies on shared connections take as much of the window as one with its own.
+	sharedCopiesPerShare = 4
 	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
 	// reconcile pass.
 	maxLinkQueueLen = 1024
@@ -66,9 +68,19 @@ type Copy struct {
 	IsAwaited func() bool // reports whether a push waits for the copy
 	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
 	Size      int64       // of the blob, in bytes; 0 if it is unknown
+	// SharesConnection says that other copies use the same connection, so that TCP holds its bytes back if the link is full.
+	SharesConnection bool
 
 	granted     chan struct{}
 	windowShare int64 // bytes that the copy takes of the window; 0 if it is within the concurrency
+}
+
+// measureShare returns the bytes that the copy takes of the window.
+func (t *Copy) measureShare() int64 {
+	if t.SharesConnection {
+		return max(t.Size, minWindowShare) / sharedCopiesPerShare
+	}
+	return max(t.Size, minWindowShare)
 }
 
 // forZone returns the queue for a zone, and creates it on first use.
@@ -169,7 +181,7 @@ func (q *Queue) Release(t *Copy, created bool, took time.Duration) {
 func (q *Queue) widenWindow(t *Copy) {
 	needsWindow := t.windowShare > 0 || q.inFlight >= q.maxConcurrency
 	if needsWindow && q.windowUsed >= q.window/2 {
-		q.window = min(q.window+max(t.Size, minWindowShare), maxWindow)
+		q.window = min(q.window+t.measureShare(), maxWindow)
 	}
 }
 
@@ -196,7 +208,7 @@ func (q *Queue) admitWaiting() {
 
 // tryWindow reports whether t may be sent beyond the concurrency, and if so takes its share of the window.
 func (q *Queue) tryWindow(t *Copy) bool {
-	share := max(t.Size, minWindowShare)
+	share := t.measureShare()
 	fits := t.Size > 0 && q.windowUsed+share <= q.window && q.inFlight < 2*q.maxConcurrency
 	if !fits || !t.IsAwaited() {
 		return false

@@ -88,6 +88,7 @@ func TestInitialWindowIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T
 	for name, row := range map[string]struct {
 		size               int64
 		isAwaited, wasSlow bool
+		isShared           bool
 		want               int
 	}{
 		"small":           {size: 16 << 10, isAwaited: true, want: 20},
@@ -96,10 +97,14 @@ func TestInitialWindowIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T
 		"of unknown size": {isAwaited: true, want: 4},
 		"not awaited":     {size: 16 << 10, want: 4},
 		"on a slow link":  {size: 16 << 10, isAwaited: true, wasSlow: true, want: 4},
+
+		"on shared connections":       {size: 16 << 10, isAwaited: true, isShared: true, want: 68},
+		"on shared, slow connections": {size: 16 << 10, isAwaited: true, isShared: true, wasSlow: true, want: 4},
 	} {
 		q := New(64, slog.New(slog.DiscardHandler)).forZone("b")
 		enqueue := func() {
-			q.enqueue(&Copy{Size: row.size, IsAwaited: func() bool { return row.isAwaited }, granted: make(chan struct{})})
+			isAwaited := func() bool { return row.isAwaited }
+			q.enqueue(&Copy{Size: row.size, IsAwaited: isAwaited, SharesConnection: row.isShared, granted: make(chan struct{})})
 		}
 		if row.wasSlow {
 			enqueue()

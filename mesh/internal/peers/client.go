@@ -31,6 +31,7 @@ type Client struct {
 	unresponsive  sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
 	uplink        uplink
 	neighbours    neighbours
+	shared        sharedConnections
 
 	mu       sync.Mutex
 	warmedAt time.Time // start of the last round of WarmUpLinks
@@ -89,11 +90,7 @@ func (c *Client) ConnectAhead(ctx context.Context, node string) {
 	if at, ok := c.lastAsked.Load(node); ok && time.Since(at.(time.Time)) < idleConnectionTTL {
 		return
 	}
-	c.self.Tasks.Start(ctx, func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, c.self.Timeouts.Answer/2) // before the node would count as unresponsive
-		defer cancel()
-		_ = c.Ping(ctx, node) // the caller's request reports any failure
-	})
+	c.pingInBackground(ctx, node)
 }
 
 // WarmUpLinks opens connections to a few owners in other zones in the background, if the write quorum spans
@@ -102,13 +99,30 @@ func (c *Client) WarmUpLinks(ctx context.Context, r *ring.Ring) {
 	if r.WriteQuorum().Zones < 2 || !c.tryStartWarmUp() {
 		return
 	}
-	left := MaxConcurrentRequests
+
+	owners := c.listRemoteOwners(r)
+	for _, n := range owners[:min(len(owners), MaxConcurrentRequests)] {
+		c.self.Tasks.Start(ctx, func(ctx context.Context) { _ = c.Ping(ctx, n.ID) }) // the copy reports any failure
+	}
+}
+
+// listRemoteOwners returns the live nodes of other zones that store blobs.
+func (c *Client) listRemoteOwners(r *ring.Ring) (owners []ring.Node) {
 	for _, n := range r.Nodes() {
-		if left > 0 && n.Zone != c.self.Zone && n.Weight > 0 && !n.Down {
-			left--
-			c.self.Tasks.Start(ctx, func(ctx context.Context) { _ = c.Ping(ctx, n.ID) }) // the copy reports any failure
+		if n.Zone != c.self.Zone && n.Weight > 0 && !n.Down {
+			owners = append(owners, n)
 		}
 	}
+	return owners
+}
+
+// pingInBackground leaves any failure to the request for which it opens a connection.
+func (c *Client) pingInBackground(ctx context.Context, node string) {
+	c.self.Tasks.Start(ctx, func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, c.self.Timeouts.Answer/2) // before the node would count as unresponsive
+		defer cancel()
+		_ = c.Ping(ctx, node)
+	})
 }
 
 // tryStartWarmUp reports whether a round of WarmUpLinks is due, and if so records its start.

@@ -7,6 +7,7 @@
 //	timeouts.go        how long a node waits for a peer
 //	stats.go           counters for metrics
 //	client.go          Client; unresponsive members; opens connections ahead of a transfer
+//	shared.go          the connections that the small requests of a bulk job share
 //	call.go            small requests to members
 //	holdings.go        asks a member which blobs it holds, or to confirm its copies
 //	neighbours.go      asks members for a blob, in shared requests

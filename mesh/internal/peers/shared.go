@@ -1,0 +1,80 @@
+package peers
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/internal/bulk"
+	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// maxSharedConnections is how many connections to other zones carry the small requests of restores and imports. One
+// would spend many round trips in TCP's slow start. One for each request would add a handshake of about 6 KB to it.
+const maxSharedConnections = 48
+
+// sharedConnections counts the requests on each shared connection. The zero value is ready for use.
+type sharedConnections struct {
+	mu     sync.Mutex
+	byNode map[string]*[maxSharedConnections]int // at most one entry per member
+}
+
+// acquire returns the number of the least busy of the first n connections to node. It prefers low numbers, so that few
+// requests need few handshakes.
+func (s *sharedConnections) acquire(node string, n int) (number int, release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byNode == nil {
+		s.byNode = map[string]*[maxSharedConnections]int{}
+	}
+	if s.byNode[node] == nil {
+		s.byNode[node] = new([maxSharedConnections]int)
+	}
+
+	requests := s.byNode[node][:n]
+	i := slices.Index(requests, slices.Min(requests))
+	requests[i]++
+	return i + 1, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		requests[i]--
+	}
+}
+
+// SharesConnections reports whether small requests of ctx to node share connections. Only those of a bulk job to
+// another zone do, so that a client's request never waits behind their bytes.
+func (c *Client) SharesConnections(ctx context.Context, node string) bool {
+	return bulk.IsInGroup(ctx) && !c.isInZone(node)
+}
+
+// ChooseConnection returns the context for a small request to node. The caller must call release after the response.
+func (c *Client) ChooseConnection(ctx context.Context, node string) (_ context.Context, release func()) {
+	if !c.SharesConnections(ctx, node) {
+		return ctx, func() {}
+	}
+
+	owners := c.listRemoteOwners(c.self.Members.Ring())
+	number, release := c.shared.acquire(node, countConnectionsToEach(owners))
+	return peer.WithSharedConnection(ctx, number), release
+}
+
+// OpenSharedConnections prepares, in the background, for the copies of so many small blobs, if a job must wait for
+// them to reach another zone.
+func (c *Client) OpenSharedConnections(ctx context.Context, blobs int) {
+	r := c.self.Members.Ring()
+	if r.WriteQuorum().Zones < 2 {
+		return
+	}
+
+	owners := c.listRemoteOwners(r)
+	connections := min(len(owners)*min(blobs, countConnectionsToEach(owners)), maxSharedConnections)
+	for i := range connections {
+		number := 1 + i/len(owners)
+		c.pingInBackground(peer.WithSharedConnection(ctx, number), owners[i%len(owners)].ID)
+	}
+}
+
+func countConnectionsToEach(owners []ring.Node) int {
+	return max(1, maxSharedConnections/max(1, len(owners)))
+}
