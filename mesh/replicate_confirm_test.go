@@ -1,6 +1,7 @@
 package mesh_test
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"slices"
@@ -219,6 +220,31 @@ func TestConfirmInTwoZones(t *testing.T) {
 		}
 		if err := confirm(digest.FromString("lost")); !errors.Is(err, oci.ErrManifestBlobUnknown) {
 			t.Errorf("a blob that no node holds: %v", err)
+		}
+	})
+}
+
+func TestACancelledConfirmationSendsNoCopies(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const roundTrip = 200 * time.Millisecond
+		c := newCluster(t, option{replicas: 2}, "a", "b")
+		c.surviveZone()
+		c.delayLinksOfFirstNode(roundTrip)
+		content := bytesOf(1, 100)
+		for _, p := range c.nodes {
+			p.hold(t, content)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), roundTrip/2)
+		defer cancel()
+
+		err := c.nodes[0].blobs.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) {
+			return []digest.Digest{digest.FromBytes(content)}, nil
+		})
+		time.Sleep(10 * roundTrip)
+
+		if offers := c.nodes[0].blobs.Stats().CopiesPlaced; !errors.Is(err, oci.ErrUnavailable) || offers > 0 {
+			t.Errorf("the confirmation gives %v after offering %d copies, want it unavailable and none", err, offers)
 		}
 	})
 }

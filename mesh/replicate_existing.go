@@ -31,9 +31,14 @@ func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Dig
 		return err
 	}
 	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), peers.MaxHoldingsDigests) {
+		unconfirmed := b.blobsWithoutQuorum(ctx, batch)
+		if len(unconfirmed) > 0 && ctx.Err() != nil { // the answers are missing, not the copies
+			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+		}
+
 		copying, copyCtx := errgroup.WithContext(ctx)
 		copying.SetLimit(reconcile.MaxLargeCopies)
-		for _, d := range b.blobsWithoutQuorum(ctx, batch) {
+		for _, d := range unconfirmed {
 			copying.Go(func() error { return b.fetchAndReplicate(copyCtx, d) })
 		}
 		if err := copying.Wait(); err != nil {
