@@ -25,6 +25,9 @@ const (
 	maxCommandSize = 6 << 20          // in bytes; fits the longest reference list of a 4 MiB index, with a margin
 )
 
+// jobStepDelay is about the longest that a job computes between two writes.
+const jobStepDelay = 30 * time.Millisecond
+
 // errNotLeader guarantees that the command was not appended. It is used only between nodes. Detail
 // holds the leader's UUID, if known.
 var errNotLeader = &oci.Error{Kind: "not-leader", Code: "UNAVAILABLE", Message: "this node does not lead the mesh"}
@@ -220,7 +223,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 		f = c.raft.Apply(data, enqueueTimeout)
 		_ = c.failOnShutdown(f).Error() // only wait here; awaitFuture reads the error
 		if c.pendingProposals.Add(-1) == 0 {
-			backoff.Wake(c.barrierDue)
+			c.requestAnnouncement(ctx)
 		}
 		return f
 	})
@@ -278,6 +281,16 @@ func (c *Catalog) votersAndNonVoters() (voters, others []string) {
 
 func (c *Catalog) isSoleVoter() bool {
 	return raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration()) == c.cfg.ID
+}
+
+// requestAnnouncement wakes announceCommitsLoop after a commit. A job's next write announces the commit as well, and
+// would wait a round trip behind the barrier's request. So it gets some time to come.
+func (c *Catalog) requestAnnouncement(ctx context.Context) {
+	if findDeferredWait(ctx) == nil {
+		backoff.Wake(c.barrierDue)
+		return
+	}
+	time.AfterFunc(jobStepDelay, func() { backoff.Wake(c.barrierDue) })
 }
 
 // announceCommitsLoop tells followers about commits promptly. Followers learn the commit index only from

@@ -34,8 +34,8 @@ func (c *Catalog) Change(ctx context.Context, actor string, changes ...Change) (
 		return false, fmt.Errorf("change settings: %w", err)
 	}
 	cmd := &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}}
-	deferred, isDeferred := ctx.Value(deferredWaitKey{}).(*deferredWait)
-	if !isDeferred {
+	deferred := findDeferredWait(ctx)
+	if deferred == nil {
 		return c.writeAndAwaitMembers(ctx, "change settings", cmd)
 	}
 
@@ -45,6 +45,12 @@ func (c *Catalog) Change(ctx context.Context, actor string, changes ...Change) (
 }
 
 type deferredWaitKey struct{}
+
+// findDeferredWait returns nil unless ctx is from DeferWaitForMembers.
+func findDeferredWait(ctx context.Context) *deferredWait {
+	deferred, _ := ctx.Value(deferredWaitKey{}).(*deferredWait)
+	return deferred
+}
 
 // deferredWait holds the last log entry for which Change has not waited.
 type deferredWait struct {

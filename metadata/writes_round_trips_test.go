@@ -39,9 +39,10 @@ func TestRoundTripsOfWritesAtTheLeader(t *testing.T) {
 			}
 			burst.Wait()
 		}},
-		"settings with one wait for the members": {limit: 1.2*writes + 3, write: func(t *testing.T, leader *testNode) {
+		"a job that computes, with one wait for the members": {limit: 1.2*writes + 3, write: func(t *testing.T, leader *testNode) {
 			ctx, await := leader.DeferWaitForMembers(t.Context())
 			for i := range writes {
+				time.Sleep(7 * time.Millisecond) // longer than a request with a barrier waits for the next entry
 				change(ctx, t, leader, i+1)
 			}
 			await()

@@ -58,6 +58,11 @@ func TestWhatARequestGathers(t *testing.T) {
 			roundTrip: 200 * ms, arrivals: []time.Duration{ms}, isEmpty: true,
 			wantEntries: 1, wantCommit: 10, wantWait: 8 * ms,
 		},
+		"a late write behind an empty request": {
+			roundTrip: 200 * ms, arrivals: []time.Duration{9 * ms}, isEmpty: true,
+			wantEntries: 1, wantCommit: 10, wantWait: 16 * ms,
+		},
+		"an empty request": {roundTrip: 200 * ms, isEmpty: true, wantCommit: 9, wantWait: 16 * ms},
 		"a write that is too late": {
 			roundTrip: 200 * ms, arrivals: []time.Duration{5 * ms},
 			wantEntries: 1, wantCommit: 9, wantWait: 4 * ms,
