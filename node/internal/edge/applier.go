@@ -175,11 +175,17 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	return result, err
 }
 
+// maxRoundTrip keeps a commit that was slow for another reason, such as an election, from being taken for a round trip.
+const maxRoundTrip = time.Second
+
 // acceptAndRunPass is Apply for a valid list.
 func (a *Applier) acceptAndRunPass(ctx context.Context, list sitelist.List, opts ApplyOptions) (ApplyResult, error) {
 	finishConfirming := a.startConfirming(ctx, list.Images)
+	began := time.Now()
 	isOlder, err := a.acceptList(ctx, list, opts, a.cfg.Now())
-	confirmed := finishConfirming()
+	roundTrip := min(time.Since(began), maxRoundTrip)
+	caughtUpUntil := time.Now().Add(roundTrip)
+	confirmed := finishConfirming(roundTrip) // a confirmation that is cut off costs the pass two round trips
 	if err != nil {
 		return ApplyResult{}, err
 	}
@@ -195,6 +201,7 @@ func (a *Applier) acceptAndRunPass(ctx context.Context, list sitelist.List, opts
 		return ApplyResult{}, err
 	}
 	p.confirmed = confirmed
+	p.caughtUpUntil = caughtUpUntil
 	err = p.run(ctx)
 	result := p.snapshot()
 	result.IsOlder = isOlder

@@ -59,6 +59,9 @@ type pass struct {
 	hasFailedToMend bool                   // a lost blob of an earlier image could not be fetched; valid once the pass has ended
 	confirming      *semaphore.Weighted    // see Applier.confirmImage
 	confirmed       map[copyKey]bool       // the images that were confirmed while the list was stored; read-only
+	// caughtUpUntil is one round trip after the list was stored. Until then, the replica is about as current as the
+	// answer to a Sync would be on arrival.
+	caughtUpUntil time.Time
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -373,9 +376,12 @@ func (p *pass) listMoves(images []sitelist.Image) (targets []metadata.TagTarget,
 
 // checkNotSuperseded returns errSuperseded if a poll or an import has stored another list since the pass began.
 func (p *pass) checkNotSuperseded(ctx context.Context) error {
-	if err := p.applier.cfg.Catalog.Sync(ctx); err != nil {
-		return err
+	if !time.Now().Before(p.caughtUpUntil) {
+		if err := p.applier.cfg.Catalog.Sync(ctx); err != nil {
+			return err
+		}
 	}
+
 	view, err := p.applier.cfg.Ledger.load()
 	if err == nil && !p.isFor(view.ledger) {
 		err = errSuperseded

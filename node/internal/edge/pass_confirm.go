@@ -3,10 +3,12 @@ package edge
 import (
 	"context"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -47,15 +49,19 @@ func (p *pass) confirmOnce(ctx context.Context, image sitelist.Image) error {
 	return p.applier.confirmImage(ctx, p.confirming, image)
 }
 
-// startConfirming confirms, in the background, those of the images that are ready for their tags. The caller must call finish,
-// which cancels the work and returns the confirmed images. The pass confirms the others, and reports their errors.
-func (a *Applier) startConfirming(ctx context.Context, images []sitelist.Image) (finish func() map[copyKey]bool) {
+// startConfirming confirms, in the background, those of the images that are ready for their tags. The caller must call
+// finish, which returns the confirmed images. It cancels the work once no image was confirmed for stallTimeout. The pass
+// confirms the others, and reports their errors.
+func (a *Applier) startConfirming(
+	ctx context.Context, images []sitelist.Image,
+) (finish func(stallTimeout time.Duration) map[copyKey]bool) {
 	if a.cfg.Confirm == nil {
-		return func() map[copyKey]bool { return nil }
+		return func(time.Duration) map[copyKey]bool { return nil }
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	limit := semaphore.NewWeighted(maxConcurrentImages)
+	advanced := make(chan struct{}, 1)
 	var mu sync.Mutex // guards confirmed
 	confirmed := map[copyKey]bool{}
 	confirm := func(ctx context.Context, image sitelist.Image) error {
@@ -63,16 +69,30 @@ func (a *Applier) startConfirming(ctx context.Context, images []sitelist.Image) 
 			mu.Lock()
 			defer mu.Unlock()
 			confirmed[newCopyKey(image)] = true
+			backoff.Wake(advanced)
 		}
 		return nil
 	}
 
-	var confirming sync.WaitGroup
-	confirming.Go(func() { _ = bulk.Each(ctx, bulk.NewJobBudget(), images, nil, confirm) }) // fails only if it is cancelled
-	return func() map[copyKey]bool {
-		cancel()
-		confirming.Wait()
-		return confirmed
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer cancel()
+		_ = bulk.Each(ctx, bulk.NewJobBudget(), images, nil, confirm) // fails only if it is cancelled
+	}()
+
+	return func(stallTimeout time.Duration) map[copyKey]bool {
+		for {
+			select {
+			case <-done:
+				return confirmed
+			case <-advanced:
+			case <-time.After(stallTimeout):
+				cancel()
+				<-done
+				return confirmed
+			}
+		}
 	}
 }
 

@@ -2,12 +2,15 @@ package edge
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
@@ -79,5 +82,90 @@ func TestAListIsNotAcceptedOverANewerOneThatTheReplicaLacks(t *testing.T) {
 			t.Errorf("the list gives %+v and %v, want it to count as older", result, err)
 		}
 		m.expectTags("a:v=3")
+	})
+}
+
+// farStore is a store whose changes take a round trip.
+type farStore struct {
+	settings.Store
+	roundTrip time.Duration
+}
+
+func (s farStore) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
+	time.Sleep(s.roundTrip)
+	return s.Store.Change(ctx, actor, changes...)
+}
+
+// syncCounter is a catalog that counts its calls of Sync.
+type syncCounter struct {
+	Catalog
+	syncs *atomic.Int64
+}
+
+func (c syncCounter) Sync(ctx context.Context) error {
+	c.syncs.Add(1)
+	return c.Catalog.Sync(ctx)
+}
+
+func TestATagSwitchesWithoutFurtherRoundTripsOnlyRightAfterItsList(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	for name, row := range map[string]struct {
+		commit, confirmation time.Duration
+		wantConfirmations    int64
+		wantSyncs            int64
+	}{
+		"confirmed during the commit": {200 * ms, 150 * ms, 1, 0},
+		"confirmed just after it":     {200 * ms, 399 * ms, 1, 0},
+		"confirmed much later":        {200 * ms, 401 * ms, 2, 1},
+		"after an election":           {10 * time.Second, 12 * time.Second, 2, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				m := newTestMesh(t)
+				list, opts := m.copyList("a:v=1")
+				opts.IsCaughtUp = true
+				var confirmations, syncs atomic.Int64
+				m.cfg.Ledger = NewLedgerStore(farStore{m.cfg.Ledger.store, row.commit})
+				m.cfg.Catalog = syncCounter{m.catalog, &syncs}
+				m.cfg.Confirm = func(ctx context.Context, _ string, _ digest.Digest, _ oci.WalkFilter) error {
+					confirmations.Add(1)
+					backoff.Sleep(ctx, row.confirmation)
+					return ctx.Err()
+				}
+
+				_, err := m.Apply(t.Context(), list, opts)
+
+				m.must(err)
+				m.expectTags("a:v=1")
+				if confirmations.Load() != row.wantConfirmations || syncs.Load() != row.wantSyncs {
+					t.Errorf("the switch has taken %d confirmations and %d syncs, want %d and %d",
+						confirmations.Load(), syncs.Load(), row.wantConfirmations, row.wantSyncs)
+				}
+			})
+		})
+	}
+}
+
+func TestConfirmationsThatAdvanceAreNotRepeated(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const roundTrip = 200 * time.Millisecond
+		m := newTestMesh(t)
+		list, opts := m.copyList("a:v=1 b:v=2 c:v=3 d:v=4")
+		var confirmations atomic.Int64
+		m.cfg.Ledger = NewLedgerStore(farStore{m.cfg.Ledger.store, roundTrip})
+		m.cfg.Confirm = func(ctx context.Context, _ string, _ digest.Digest, _ oci.WalkFilter) error {
+			backoff.Sleep(ctx, time.Duration(confirmations.Add(1))*roundTrip*9/10)
+			return ctx.Err()
+		}
+
+		_, err := m.Apply(t.Context(), list, opts)
+
+		m.must(err)
+		m.expectTags("a:v=1 b:v=2 c:v=3 d:v=4")
+		if n := confirmations.Load(); n != 4 {
+			t.Errorf("four images have taken %d confirmations, want one each", n)
+		}
 	})
 }
