@@ -41,6 +41,8 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
+	isInAuditTrail bool // appendToAuditTrail has run
+
 	refusesUnknownFields bool // see checkDeclaredInput
 
 	isOperator bool // the sender has a token made from the mesh's secret

@@ -4,6 +4,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"sync"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -48,7 +49,18 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 	opts := admin.ImportOptions{DryRun: oci.IsDryRun(r.Context()), AllowOlder: isSwitchOn(r, "allow-older")}
 	state.subject = "import"
 	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
-	result, err := s.Admin.Bundles.Import(contextWithActor(r), r.Body, state.accountName, opts)
+
+	// The site's ledger changes three times. Other members need only its last state, and apply that while the entry
+	// of the audit trail is committed.
+	ctx, awaitMembers := s.Catalog.DeferWaitForMembers(contextWithActor(r))
+	result, err := s.Admin.Bundles.Import(ctx, r.Body, state.accountName, opts)
+	var auditing sync.WaitGroup
+	if err == nil {
+		auditing.Go(func() { s.appendToAuditTrail(r, "admin", http.StatusOK, nil) })
+	}
+	awaitMembers()
+	auditing.Wait()
+
 	if err != nil {
 		return err
 	}

@@ -141,9 +141,12 @@ func (s *server) reduceToSSORights(edits []metadata.Edit) (reduced []metadata.Ed
 // appendToAuditTrail records an operation of isKeptWithoutDiff that was answered with status. It runs before the response
 // ends, and also if the client has left, because that client may have most of a backup.
 func (s *server) appendToAuditTrail(r *http.Request, routeName string, status int, failure error) {
-	if requestStateFrom(r).diff == nil || status/100 != 2 {
+	state := requestStateFrom(r)
+	if state.diff == nil || status/100 != 2 || state.isInAuditTrail {
 		return
 	}
+	state.isInAuditTrail = true
+
 	op := s.findOperation(r, routeName)
 	if !isKeptWithoutDiff(op) || oci.IsDryRun(r.Context()) {
 		return

@@ -8,19 +8,20 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // TestAnImportPaysFewRoundTrips imports 40 images into three zones, and then a bundle that drops half of their tags.
-// A commit takes one round trip at the leader, and two at a follower. The first import takes 11 to 16 at the leader, and
-// 18 to 22 at a follower. One more for each image would add 40.
+// A commit takes one round trip at the leader, and two at a follower. The first import takes 8 or 9 at the leader, and
+// 15 to 18 at a follower. One more for each image would add 40.
 func TestAnImportPaysFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	for role, row := range map[string]struct {
 		afterLeader         int
 		maxImport, maxPrune float64 // in round trips
 	}{
-		"leader":   {0, 22, 16},
-		"follower": {1, 26, 19},
+		"leader":   {0, 15, 16},
+		"follower": {1, 23, 19},
 	} {
 		t.Run(role, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
@@ -63,16 +64,22 @@ func TestAnImportPaysFewRoundTrips(t *testing.T) {
 				for i := range m.nodes {
 					m.changeLinksOf(i, func(a, b string) { simnet.Of(t).Delay(a, b, roundTrip/2) })
 				}
+				operator := m.operatorAt(importer)
 				importWithin := func(bundle *bytes.Buffer, limit float64) admin.BundleImport {
 					t.Helper()
 					began := time.Now()
-					result, err := to.bundles.Import(ctx, bundle, "", admin.ImportOptions{})
+					result, err := operator.ImportBundle(ctx, bundle, admin.ImportOptions{})
 					must(err)
 
 					took := float64(time.Since(began)) / float64(roundTrip)
 					t.Logf("%.1f round trips", took)
 					if took > limit {
 						t.Errorf("the import has taken %.1f round trips, want at most %.0f", took, limit)
+					}
+					for i, n := range m.nodes {
+						if got, want := n.siteLedger.Revision(), to.siteLedger.Revision(); got != want {
+							t.Errorf("after the import, node %d has revision %d of the ledger, want %d", i, got, want)
+						}
 					}
 					return result
 				}
@@ -84,6 +91,12 @@ func TestAnImportPaysFewRoundTrips(t *testing.T) {
 					t.Errorf("the second import has removed %v, want %d tags", result.Removed, len(images)-kept)
 				}
 				m.pull(importer, "app0", "v1", images[0])
+
+				isImport := func(e metadata.AuditEntry) bool { return e.Operation == "importBundle" }
+				trail, err := to.catalog.AuditTrail(ctx, metadata.AuditQuery{N: 10, Match: isImport})
+				if err != nil || len(trail.Items) != 2 {
+					t.Errorf("the audit trail has %+v (%v), want one entry for each import", trail, err)
+				}
 			})
 		})
 	}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -52,18 +54,11 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	}
 	defer func() { err = toClientError(err) }()
 
-	// The ledger changes three times, and other members need only its last state.
-	ctx, awaitMembers := s.cfg.Catalog.DeferWaitForMembers(ctx)
-	defer awaitMembers()
-
 	archive, err := format.OpenStream(r)
 	if err != nil {
 		return result, err
 	}
-	b, err := format.Read(archive, func(key format.PublicKey) error {
-		_, err := s.findAllowedPatterns(ctx, key)
-		return err
-	})
+	b, err := s.readTrustedBundle(ctx, archive)
 	if err != nil {
 		return result, err
 	}
@@ -73,7 +68,7 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 			return result, err
 		}
 	}
-	run.opts.IsCaughtUp = true // each call of Apply follows findAllowedPatterns or storeContent
+	run.opts.IsCaughtUp = true // each call of Apply follows readTrustedBundle or storeContent
 	preview, err := run.prepare(ctx)
 	if err != nil {
 		return result, err
@@ -101,6 +96,35 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	s.cfg.Log.Info("a bundle was imported", "key", b.Key.ID(), "centre", b.List.Centre, "index", b.List.Index, "older", applied.IsOlder,
 		"switched", len(applied.Switched), "removed", len(applied.Removed), "incomplete", len(applied.Incomplete))
 	return run.describeResult(applied), nil
+}
+
+// readTrustedBundle reads the head of a bundle whose key the mesh trusts. Afterwards this node has caught up with the leader.
+func (s *Service) readTrustedBundle(ctx context.Context, archive format.Archive) (*format.Bundle, error) {
+	b, err := format.Read(archive, func(key format.PublicKey) error {
+		_, err := s.readAllowedPatterns(key)
+		if err != nil { // the key may be newer than this replica
+			_, err = s.findAllowedPatterns(ctx, key)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	// The handshakes with other zones overlap with the round trips of this check, and of the request that follows a dry run.
+	s.cfg.Blobs.ExpectBlobs(ctx, s.listSizesOfUnlinked(b.SuppliedBlobs()))
+	_, err = s.findAllowedPatterns(ctx, b.Key)
+	return b, err
+}
+
+// listSizesOfUnlinked returns the sizes of the blobs that no repository links, as far as this replica knows.
+func (s *Service) listSizesOfUnlinked(blobs []format.File) (sizes []int64) {
+	for _, blob := range blobs {
+		if repos, err := s.cfg.Catalog.Linking(blob.Digest, "", 1); err == nil && len(repos) == 0 {
+			sizes = append(sizes, blob.Size)
+		}
+	}
+	return sizes
 }
 
 // prepare checks that the bundle may be imported, and plans it. It changes nothing.
@@ -147,7 +171,7 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, pr
 	blobs := r.newBlobImport(ctx, cancel)
 	err := blobs.read(ctx, archive)
 	if err == nil { // the last blobs are copied meanwhile
-		err = r.checkAndRecordImages(ctx, preview)
+		err = r.catchUpAndRecordImages(ctx, preview)
 	}
 	err = cmp.Or(blobs.storing.Wait(), err)
 	if err == nil && !preview.IsOlder { // the last links are committed meanwhile
@@ -163,15 +187,19 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, pr
 	return err
 }
 
-// checkAndRecordImages enters r.images into the ledger, unless the key has lost its rights while the archive was read.
-func (r *importRun) checkAndRecordImages(ctx context.Context, preview edge.ApplyResult) error {
-	if err := r.cfg.Catalog.Sync(ctx); err != nil {
+// catchUpAndRecordImages enters r.images into the ledger, unless the key has lost its rights while the archive was read.
+// It also catches up with the leader, for the check of those rights that precedes the manifests.
+func (r *importRun) catchUpAndRecordImages(ctx context.Context, preview edge.ApplyResult) error {
+	if err := r.checkRights(preview); err != nil {
 		return err
 	}
-	if err := r.checkRights(preview); err != nil || preview.IsOlder {
-		return err
+
+	var steps errgroup.Group
+	steps.Go(func() error { return r.cfg.Catalog.Sync(ctx) })
+	if !preview.IsOlder {
+		steps.Go(func() error { return r.cfg.Applier.RecordImport(ctx, r.images) })
 	}
-	return r.cfg.Applier.RecordImport(ctx, r.images)
+	return steps.Wait()
 }
 
 // joinPatterns returns a text that is equal for bundles of the same patterns. Such a bundle removes only tags that the

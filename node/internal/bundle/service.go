@@ -36,7 +36,6 @@ type Catalog interface {
 	Applied() uint64
 	LogTime() time.Time
 	InlineLimit() int
-	DeferWaitForMembers(ctx context.Context) (_ context.Context, await func())
 	LinkBlob(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error
 	PutManifest(ctx context.Context, p metadata.Put) error
 }
@@ -45,6 +44,7 @@ type Catalog interface {
 type Blobs interface {
 	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
+	ExpectBlobs(ctx context.Context, sizes []int64)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Renew(ctx context.Context, d digest.Digest) error
 }
