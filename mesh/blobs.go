@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -84,8 +85,9 @@ type Blobs struct {
 	bucket       Bucket
 	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 
-	placementSlots chan struct{}     // semaphore: one token per blob being replicated within this zone
-	linkQueues     *linkqueue.Queues // copies waiting to be sent to other zones
+	placementSlots chan struct{}             // semaphore: one token per blob being replicated within this zone
+	linkQueues     *linkqueue.Queues         // copies waiting to be sent to other zones
+	lastRemoteCopy atomic.Pointer[time.Time] // when one of them was last stored; may be nil
 	stagedUploads  stagedUploads
 	stagedCopies   stagedCopies
 }

@@ -43,10 +43,10 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 
 // replicateStaged copies the pushed blob d to other nodes, and waits for a write quorum. The streams of staged
 // may already have delivered the start of the blob during the upload. If the quorum spans zones, a failed
-// attempt is retried until Patience.Stall has passed.
+// attempt is retried; see mayRetry.
 func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stagedUpload) error {
 	defer b.reconciler.NotePush(d) // the push will reference the blob next
-	deadline := time.Now().Add(b.self.Timeouts.Stall)
+	began := time.Now()
 	pauses := backoff.Exponential{First: b.self.Timeouts.Pause, Max: 8 * b.self.Timeouts.Pause}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		r := b.self.Members.Ring()
@@ -64,7 +64,7 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || time.Now().After(deadline) {
+		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || !b.mayRetry(began) {
 			b.self.Stats.Update(func(s *Stats) { s.PlaceShort++ })
 			return err
 		}
@@ -74,6 +74,15 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 		case <-time.After(pause):
 		}
 	}
+}
+
+// mayRetry reports whether a push that began then should try again to reach another zone. After Patience.Stall it does
+// so only while other copies arrive there. The link is then congested, as by the first copies of a job, and not broken.
+func (b *Blobs) mayRetry(began time.Time) bool {
+	timeouts := b.self.Timeouts
+	last := b.lastRemoteCopy.Load()
+	isCongested := last != nil && time.Since(*last) <= timeouts.Stall
+	return time.Since(began) <= timeouts.Stall || (isCongested && time.Since(began) <= timeouts.Durable)
 }
 
 // confirmation is a push's wait for the copies of one blob. Whenever the running transfers cannot

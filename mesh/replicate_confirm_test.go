@@ -76,6 +76,50 @@ func TestPushWaitsForSecondZone(t *testing.T) {
 	})
 }
 
+func TestAPushIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
+	t.Parallel()
+	patience := mesh.Patience{Stall: 10 * time.Second, Durable: time.Minute}
+	for name, row := range map[string]struct {
+		failsFor, othersArriveFor time.Duration
+		wantConfirmed             bool
+	}{
+		"a short break":              {8 * time.Second, 0, true},
+		"a broken link":              {15 * time.Second, 0, false},
+		"a congested link":           {50 * time.Second, 45 * time.Second, true},
+		"a link that breaks later":   {50 * time.Second, 30 * time.Second, false},
+		"a copy that never succeeds": {70 * time.Second, 70 * time.Second, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newCluster(t, option{replicas: 2, patience: patience}, "a", "b")
+				c.surviveZone()
+				content := bytesOf(0, 100)
+				began := time.Now()
+				c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					if strings.HasSuffix(r.URL.Path, digest.FromBytes(content).String()) && time.Since(began) < row.failsFor {
+						w.WriteHeader(http.StatusServiceUnavailable)
+						return
+					}
+					next.ServeHTTP(w, r)
+				})
+
+				result := make(chan error, 1)
+				go func() { result <- c.nodes[0].push(t.Context(), content) }()
+				for i := uint64(1); time.Since(began) < row.othersArriveFor; i++ {
+					if err := c.nodes[0].push(t.Context(), bytesOf(i, 100)); err != nil {
+						t.Error(err)
+					}
+					time.Sleep(5 * time.Second)
+				}
+
+				if err := <-result; (err == nil) != row.wantConfirmed {
+					t.Errorf("the push gives %v, want it confirmed: %t", err, row.wantConfirmed)
+				}
+			})
+		})
+	}
+}
+
 // TestOnlyRaftLowersTheGoal checks that a push fails while the other zone is down, succeeds if that
 // zone returns in time, and needs only local copies once the zone is recorded as out.
 func TestOnlyRaftLowersTheGoal(t *testing.T) {

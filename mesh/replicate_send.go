@@ -35,6 +35,8 @@ const (
 	// to another one. It is longer than a handshake plus the answer that a download is already
 	// running.
 	slowReceiverDelay = 3 * download.OfferTimeout
+	// slowStartRoundTrips is how long a new connection takes for its share of the first copies of a job.
+	slowStartRoundTrips = 3
 )
 
 // placement is the replication of one blob from this disk, where it is durable, to the nodes that
@@ -368,7 +370,11 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	if err != nil {
 		return nil, err
 	}
+
+	// A copy waits behind others while their connection is in slow start. That says nothing about the link's speed.
+	var slowStart time.Duration
 	if waiter.SharesConnection {
+		slowStart = slowStartRoundTrips * p.b.links.FindRoundTrip(n.Zone)
 		var release func()
 		ctx, release = p.b.peers.ChooseConnection(ctx, n.ID)
 		defer release()
@@ -376,10 +382,13 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 
 	created := false
 	ctx, elapsed := startClockAtConnection(ctx)
-	defer func() { queue.Release(waiter, created, elapsed()) }()
+	defer func() { queue.Release(waiter, created, elapsed()-slowStart) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
 	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
 	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
+	if created {
+		p.b.lastRemoteCopy.Store(new(time.Now()))
+	}
 	return relayed, err
 }
 
