@@ -191,20 +191,28 @@ time_loads() {
   done
 }
 
-part_restore() {
-  local rtt=${TRANSFER_RTT:-200} images job jobs
-  make_small_images 40
-  job="push of $images images, three zones, $rtt ms"
+# time_pushes MS JOB
+time_pushes() {
+  local jobs
+  [[ " ${peers[*]} " == *" crane "* ]] || return 0
+  for jobs in $(list_job_counts crane small); do
+    start_zones "$1"
+    measure 'h0 h1 h2' copy_with_crane h0 small "$node" "$jobs"
+    verify_zones small
+    print_peer_row "$2" crane "$jobs"
+  done
+}
 
-  if [[ " ${peers[*]} " == *" crane "* ]]; then
-    for jobs in $(list_job_counts crane small); do
-      start_zones "$rtt"
-      measure 'h0 h1 h2' copy_with_crane h0 small "$node" "$jobs"
-      verify_zones small
-      print_peer_row "$job" crane "$jobs"
-    done
-  fi
-  for_builds time_loads "$rtt" "$job"
+# One image shows the round trips that every restore and import needs.
+part_restore() {
+  local rtt=${TRANSFER_RTT:-200} images job
+  for images in ${TRANSFER_IMAGES:-1 40 400}; do
+    job="push of $images images, three zones, $rtt ms"
+    forget_images
+    make_images small "$images"
+    ((images == 1)) || time_pushes "$rtt" "$job"
+    for_builds time_loads "$rtt" "$job"
+  done
 }
 
 # time_cold_pulls MS JOB DIRECT-TIME
