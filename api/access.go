@@ -41,7 +41,7 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
-	isInAuditTrail bool // appendToAuditTrail has run
+	isAuditHandled bool // appendToAuditTrail has run
 
 	refusesUnknownFields bool // see checkDeclaredInput
 

@@ -4,8 +4,8 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"sync"
 	"strings"
+	"sync"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"

@@ -142,10 +142,10 @@ func (s *server) reduceToSSORights(edits []metadata.Edit) (reduced []metadata.Ed
 // ends, and also if the client has left, because that client may have most of a backup.
 func (s *server) appendToAuditTrail(r *http.Request, routeName string, status int, failure error) {
 	state := requestStateFrom(r)
-	if state.diff == nil || status/100 != 2 || state.isInAuditTrail {
+	if state.diff == nil || status/100 != 2 || state.isAuditHandled {
 		return
 	}
-	state.isInAuditTrail = true
+	state.isAuditHandled = true
 
 	op := s.findOperation(r, routeName)
 	if !isKeptWithoutDiff(op) || oci.IsDryRun(r.Context()) {

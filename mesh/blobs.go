@@ -32,6 +32,8 @@ type BlobsConfig struct {
 	// timeout, and an ExpectContinueTimeout of a few seconds. Without the latter, a copy is sent in
 	// full even to a node that already has it.
 	Client *http.Client
+	// MayShareConnections, if set, reports whether all members accept the requests of peer.WithSharedConnection.
+	MayShareConnections func() bool
 	// IsUnreachable, if set, reports whether this node has no direct link to a member. Such a member
 	// is tried last.
 	IsUnreachable func(id string) bool
@@ -87,7 +89,7 @@ type Blobs struct {
 
 	placementSlots chan struct{}             // semaphore: one token per blob being replicated within this zone
 	linkQueues     *linkqueue.Queues         // copies waiting to be sent to other zones
-	lastRemoteCopy atomic.Pointer[time.Time] // when one of them was last stored; may be nil
+	lastRemoteCopy atomic.Pointer[time.Time] // when another zone last stored a copy from here; may be nil
 	stagedUploads  stagedUploads
 	stagedCopies   stagedCopies
 }

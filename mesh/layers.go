@@ -16,7 +16,10 @@ import (
 
 // openLayers constructs the layers. Those below the downloads call back into them only once they have work.
 func (b *Blobs) openLayers(cfg BlobsConfig) {
-	b.self = &peers.Self{ID: cfg.ID, Zone: cfg.Zone, Members: cfg.Members, Timeouts: peers.WithDefaults(cfg.Patience), Log: cfg.Log}
+	b.self = &peers.Self{
+		ID: cfg.ID, Zone: cfg.Zone, Members: cfg.Members, Timeouts: peers.WithDefaults(cfg.Patience), Log: cfg.Log,
+		MayShareConnections: cfg.MayShareConnections,
+	}
 	b.peers = peers.NewClient(b.self, cfg.Client, cfg.IsUnreachable)
 	b.links = link.New(link.Config{
 		Self: b.self, Peers: b.peers, Rate: cfg.ZoneRate, IsMetered: cfg.AlwaysDeltas,

@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
@@ -34,9 +35,6 @@ const (
 
 // replicate sends the blob d to its homes among the live nodes. It returns when the
 // durable copies form a ring.WriteQuorum; the rest continues in the background.
-//
-// If the quorum needs two zones and cannot be reached, replicate retries for Patience.Stall, which
-// bridges a short break of the link.
 func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) error {
 	return b.replicateStaged(ctx, d, repo, stagedUpload{})
 }
@@ -64,7 +62,7 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || !b.mayRetry(began) {
+		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || !b.mayRetry(ctx, began) {
 			b.self.Stats.Update(func(s *Stats) { s.PlaceShort++ })
 			return err
 		}
@@ -76,12 +74,12 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 	}
 }
 
-// mayRetry reports whether a push that began then should try again to reach another zone. After Patience.Stall it does
-// so only while other copies arrive there. The link is then congested, as by the first copies of a job, and not broken.
-func (b *Blobs) mayRetry(began time.Time) bool {
+// mayRetry reports whether a copy to another zone, whose first attempt was at began, is tried again. Patience.Stall bridges
+// a short break of the link. A bulk job goes on while other copies arrive, because its own may have congested the link.
+func (b *Blobs) mayRetry(ctx context.Context, began time.Time) bool {
 	timeouts := b.self.Timeouts
 	last := b.lastRemoteCopy.Load()
-	isCongested := last != nil && time.Since(*last) <= timeouts.Stall
+	isCongested := bulk.IsInGroup(ctx) && last != nil && time.Since(*last) <= timeouts.Stall
 	return time.Since(began) <= timeouts.Stall || (isCongested && time.Since(began) <= timeouts.Durable)
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -76,18 +77,19 @@ func TestPushWaitsForSecondZone(t *testing.T) {
 	})
 }
 
-func TestAPushIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
+func TestOnlyAJobIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
 	t.Parallel()
 	patience := mesh.Patience{Stall: 10 * time.Second, Durable: time.Minute}
 	for name, row := range map[string]struct {
 		failsFor, othersArriveFor time.Duration
-		wantConfirmed             bool
+		isPush, wantConfirmed     bool
 	}{
-		"a short break":              {8 * time.Second, 0, true},
-		"a broken link":              {15 * time.Second, 0, false},
-		"a congested link":           {50 * time.Second, 45 * time.Second, true},
-		"a link that breaks later":   {50 * time.Second, 30 * time.Second, false},
-		"a copy that never succeeds": {70 * time.Second, 70 * time.Second, false},
+		"a short break":              {failsFor: 8 * time.Second, wantConfirmed: true},
+		"a broken link":              {failsFor: 15 * time.Second},
+		"a congested link":           {failsFor: 50 * time.Second, othersArriveFor: 45 * time.Second, wantConfirmed: true},
+		"a push on that link":        {failsFor: 50 * time.Second, othersArriveFor: 45 * time.Second, isPush: true},
+		"a link that breaks later":   {failsFor: 50 * time.Second, othersArriveFor: 30 * time.Second},
+		"a copy that never succeeds": {failsFor: 70 * time.Second, othersArriveFor: 70 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
@@ -103,8 +105,12 @@ func TestAPushIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
 					next.ServeHTTP(w, r)
 				})
 
+				ctx := t.Context()
+				if !row.isPush {
+					ctx = bulk.NewJobBudget().NewGroup(ctx).Context()
+				}
 				result := make(chan error, 1)
-				go func() { result <- c.nodes[0].push(t.Context(), content) }()
+				go func() { result <- c.nodes[0].push(ctx, content) }()
 				for i := uint64(1); time.Since(began) < row.othersArriveFor; i++ {
 					if err := c.nodes[0].push(t.Context(), bytesOf(i, 100)); err != nil {
 						t.Error(err)

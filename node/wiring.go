@@ -237,6 +237,7 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 func (n *Node) servePeers() {
 	n.peerServer = port.NewServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
 	n.peerServer.ConnContext = trust.ConnContext
+	n.peerServer.HTTP2.MaxReadFrameSize = 16 << 10 // a handler sees no byte of a frame before the last, so a slow link would look stalled
 	n.pushes.Attach(n.peerServer)
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }

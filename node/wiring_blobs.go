@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
@@ -24,6 +25,8 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Outside:  n.mirror,
 		Observer: &n.downloads,
 		Bucket:   n.bucket,
+
+		MayShareConnections: func() bool { return n.catalog.Level() >= metadata.LevelWaiting },
 
 		IsUnreachable: n.links.IsUnreachable,
 		RoundTripTo:   n.links.DistanceTo,

@@ -49,7 +49,8 @@ const LevelBucket = 11
 const LevelBucketFaults = 12
 
 // LevelWaiting added settings that make images wait: for a minimum age, for an unmetered link, and for the budget of a
-// month. They have no operation of their own, but an older member would ignore them.
+// month. They have no operation of their own, but an older member would ignore them. From this level on, the
+// peer port also speaks HTTP/2.
 const LevelWaiting = 13
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops

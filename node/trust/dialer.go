@@ -83,11 +83,7 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: d.Trust}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	protos := []string{proto}
-	if proto == ProtoHTTP2 {
-		protos = append(protos, ProtoHTTP) // all that a node of 0.10.0 speaks
-	}
-	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
+	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, []string{proto}, func(who Identity, proto string) error {
 		peer = who
 		return check(who, proto)
 	})

@@ -131,7 +131,7 @@ func (p *Port) handleConn(conn net.Conn) {
 	defer cancel()
 	var peer Identity
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: p.trust, inbound: true}
-	// The server's order decides. ProtoCall and ProtoHTTP2 precede ProtoHTTP, which their clients also offer.
+	// The server's order decides. ProtoCall comes first, because callers also offer HTTP.
 	protos := []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP2, ProtoHTTP}
 	tc, err := p.trust.Handshake(ctx, tls.Server, raw, protos, func(who Identity, proto string) error {
 		if isRaft(proto) && !who.Member {

@@ -32,7 +32,7 @@ type poolKey struct {
 
 // RoundTrip implements http.RoundTripper. It forwards the context's request ID, so that a client request has the same ID
 // in the logs of all nodes. If a reused connection stays silent, it closes the idle ones to that node: a firewall that
-// has forgotten one has forgotten all, and each would cost a request.
+// has forgotten one has forgotten all, and each would cost a request. A shared connection has pings instead.
 func (t *peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	var isSuspect atomic.Bool
 	ctx := httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{

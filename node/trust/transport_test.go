@@ -2,7 +2,6 @@ package trust
 
 import (
 	"context"
-	"crypto/tls"
 	"net"
 	"net/http"
 	"sync"
@@ -71,30 +70,5 @@ func TestSharedConnectionsCarryManyRequestsAndEndWithMembership(t *testing.T) {
 	here.SetMembers(members[:1])
 	if n := openConnections(here); n != 0 {
 		t.Errorf("%d connections stay open to a removed member, want none", n)
-	}
-}
-
-func TestSharedConnectionsReachANodeWithoutHTTP2(t *testing.T) {
-	secret := make([]byte, minSecretBytes)
-	here, there := stranger(t, secret, NewID(), metadata.Cluster{}), stranger(t, secret, NewID(), metadata.Cluster{})
-	ln, err := tls.Listen("tcp", "127.0.0.1:0", there.Config([]string{ProtoHTTP}, func(Identity, string) error { return nil }))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
-	var serving sync.WaitGroup
-	defer serving.Wait()
-	defer server.Close()
-	serving.Go(func() { _ = server.Serve(ln) })
-
-	dialer, dials := countingDialer(here, ln.Addr().String())
-	client := dialer.Client(false)
-	defer client.CloseIdleConnections()
-
-	requestAtOnce(t, client, there.id, "HTTP/1.1", 1, 2)
-
-	if dials.Load() != 2 {
-		t.Errorf("20 requests have opened %d connections, want 2", dials.Load())
 	}
 }

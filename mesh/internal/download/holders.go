@@ -159,6 +159,8 @@ func (svc *Service) HeldBy(ctx context.Context, node string, ds []digest.Digest)
 // holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
 func (svc *Service) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != svc.self.ID {
+		ctx, release := svc.peers.ChooseConnection(ctx, node)
+		defer release()
 		return svc.peers.RequestHoldings(ctx, node, ds)
 	}
 	held := make([]bool, len(ds))

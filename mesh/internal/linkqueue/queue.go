@@ -17,13 +17,14 @@ const (
 	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
 	fastCopyDuration = time.Second
 	// initialWindow and maxWindow bound how many bytes of awaited copies may be under way beyond that limit. The window
-	// saves small blobs the round trips of the limit's rise. At first, it takes two seconds at 1 Mbit/s.
+	// saves small blobs the round trips of the limit's rise. At first, it takes two seconds at 1 Mbit/s,
+	// and eight on shared connections.
 	initialWindow = 256 << 10
 	maxWindow     = 4 << 20
 	// minWindowShare is the least that a copy takes of the window. It is about the size of a handshake.
 	minWindowShare = 4 << 10
-	// sharedCopiesPerShare is how many copies on shared connections take as much of the window as one with its own.
-	sharedCopiesPerShare = 4
+	// sharedConnectionDiscount divides what a copy on a shared connection takes of the window.
+	sharedConnectionDiscount = 4
 	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
 	// reconcile pass.
 	maxLinkQueueLen = 1024
@@ -68,17 +69,17 @@ type Copy struct {
 	IsAwaited func() bool // reports whether a push waits for the copy
 	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
 	Size      int64       // of the blob, in bytes; 0 if it is unknown
-	// SharesConnection says that other copies use the same connection, so that TCP holds its bytes back if the link is full.
+	// SharesConnection says that the copy takes one of a few connections, where TCP holds it back if the link is full.
 	SharesConnection bool
 
 	granted     chan struct{}
 	windowShare int64 // bytes that the copy takes of the window; 0 if it is within the concurrency
 }
 
-// measureShare returns the bytes that the copy takes of the window.
-func (t *Copy) measureShare() int64 {
+// windowCost returns the bytes that the copy takes of the window.
+func (t *Copy) windowCost() int64 {
 	if t.SharesConnection {
-		return max(t.Size, minWindowShare) / sharedCopiesPerShare
+		return max(t.Size, minWindowShare) / sharedConnectionDiscount
 	}
 	return max(t.Size, minWindowShare)
 }
@@ -159,13 +160,14 @@ func (q *Queue) cancelWait(t *Copy, cause error) error {
 }
 
 // Release frees the slot of t. If the copy was created, its duration raises or lowers the link's
-// concurrency and window.
+// concurrency and window. On a shared connection, a slow failure lowers them too, because the copies may have starved each other.
 func (q *Queue) Release(t *Copy, created bool, took time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	isFast := took < fastCopyDuration
 	switch {
-	case !created:
-	case took < fastCopyDuration:
+	case !created && (isFast || !t.SharesConnection):
+	case isFast:
 		q.widenWindow(t)
 		q.concurrency = min(q.concurrency+1, q.maxConcurrency)
 	default:
@@ -181,7 +183,7 @@ func (q *Queue) Release(t *Copy, created bool, took time.Duration) {
 func (q *Queue) widenWindow(t *Copy) {
 	needsWindow := t.windowShare > 0 || q.inFlight >= q.maxConcurrency
 	if needsWindow && q.windowUsed >= q.window/2 {
-		q.window = min(q.window+t.measureShare(), maxWindow)
+		q.window = min(q.window+t.windowCost(), maxWindow)
 	}
 }
 
@@ -208,7 +210,7 @@ func (q *Queue) admitWaiting() {
 
 // tryWindow reports whether t may be sent beyond the concurrency, and if so takes its share of the window.
 func (q *Queue) tryWindow(t *Copy) bool {
-	share := t.measureShare()
+	share := t.windowCost()
 	fits := t.Size > 0 && q.windowUsed+share <= q.window && q.inFlight < 2*q.maxConcurrency
 	if !fits || !t.IsAwaited() {
 		return false

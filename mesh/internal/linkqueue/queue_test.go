@@ -120,6 +120,28 @@ func TestInitialWindowIsForSmallAwaitedCopiesOnLinksThatWereNotSlow(t *testing.T
 	}
 }
 
+func TestOnlyASlowFailureOnASharedConnectionClosesTheWindow(t *testing.T) {
+	for name, row := range map[string]struct {
+		isShared bool
+		took     time.Duration
+		want     int64
+	}{
+		"slow and shared":    {true, fastCopyDuration, 0},
+		"fast and shared":    {true, fastCopyDuration - 1, initialWindow},
+		"slow and exclusive": {false, time.Minute, initialWindow},
+	} {
+		q := New(64, slog.New(slog.DiscardHandler)).forZone("b")
+		c := &Copy{SharesConnection: row.isShared, IsAwaited: func() bool { return true }, granted: make(chan struct{})}
+		q.enqueue(c)
+
+		q.Release(c, false, row.took)
+
+		if q.window != row.want || q.concurrency != minLinkConcurrency {
+			t.Errorf("%s: the window has %d bytes beside %d copies, want %d beside %d", name, q.window, q.concurrency, row.want, minLinkConcurrency)
+		}
+	}
+}
+
 func TestWindowGrowsOnlyWhileItIsUsed(t *testing.T) {
 	for atOnce, want := range map[int][]int{1000: {20, 56, 128, 128}, 1: {1, 1, 1, 1}} {
 		q := New(64, slog.New(slog.DiscardHandler)).forZone("b")

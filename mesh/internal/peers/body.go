@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/internal/peer"
 )
 
 // ChunkSize lets a chunk of a body of unknown size, with its framing, fill exactly four TLS records.
@@ -229,6 +231,11 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 	for err != nil && reused.Load() && !o.HasStarted() && req.Context().Err() == nil {
 		reused.Store(false) // a failed dial does not call GotConn
 		resp, err = c.client.Do(req)
+
+		// A shared connection can outlast a failed request, so its attempts would never run out.
+		if peer.SharedConnection(req.Context()) > 0 {
+			break
+		}
 	}
 	if cause := context.Cause(req.Context()); err != nil && cause != nil {
 		err = cause

@@ -28,7 +28,7 @@ func (c *Client) Call(ctx context.Context, timeout time.Duration, req peer.Reque
 	defer cancel()
 	req.Idempotent = true
 	req.MaxResponse = maxCallResponseSize
-	c.lastAsked.Store(req.Node, time.Now())
+	c.noteRequest(ctx, req.Node)
 	body, err := peer.Do(callCtx, c.client, req)
 	if errors.Is(err, peer.ErrNoResponse) && ctx.Err() == nil {
 		c.MarkUnresponsive(req.Node)
@@ -39,7 +39,7 @@ func (c *Client) Call(ctx context.Context, timeout time.Duration, req peer.Reque
 // OpenStream sends an idempotent request to a member, and returns the body of its response. The caller limits the wait.
 func (c *Client) OpenStream(ctx context.Context, req peer.Request) (io.ReadCloser, error) {
 	req.Idempotent = true
-	c.lastAsked.Store(req.Node, time.Now())
+	c.noteRequest(ctx, req.Node)
 	return peer.Open(ctx, c.client, req)
 }
 

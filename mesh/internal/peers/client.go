@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -46,8 +47,15 @@ func NewClient(self *Self, client *http.Client, isUnreachable func(id string) bo
 // Do sends a request to the member that its URL names. The caller limits the wait, and calls MarkUnresponsive.
 func (c *Client) Do(req *http.Request) (*http.Response, error) {
 	resp, err := c.client.Do(req)
-	c.lastAsked.Store(req.URL.Host, time.Now())
+	c.noteRequest(req.Context(), req.URL.Host)
 	return resp, err
+}
+
+// noteRequest records that node may have an idle connection for ConnectAhead's caller.
+func (c *Client) noteRequest(ctx context.Context, node string) {
+	if peer.SharedConnection(ctx) == 0 {
+		c.lastAsked.Store(node, time.Now())
+	}
 }
 
 // MarkUnresponsive records that node has not answered a request.

@@ -19,6 +19,7 @@ type CopyRequestBody struct {
 	r           io.Reader
 	w           http.ResponseWriter
 	wantsAcks   bool
+	isHTTP1     bool
 	control     *http.ResponseController
 	idleTimeout time.Duration
 
@@ -34,7 +35,7 @@ type CopyRequestBody struct {
 func NewCopyRequestBody(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *CopyRequestBody {
 	return &CopyRequestBody{
 		r: r.Body, w: w, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: idleTimeout,
-		wantsAcks: r.Header.Get(ackHeader) != "", ackedAt: time.Now(),
+		wantsAcks: r.Header.Get(ackHeader) != "", ackedAt: time.Now(), isHTTP1: r.ProtoMajor < 2,
 	}
 }
 
@@ -100,7 +101,7 @@ func (o *CopyRequestBody) Finish(w http.ResponseWriter) {
 	_ = o.Close()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.ended {
+	if !o.ended && o.isHTTP1 { // in HTTP/2, a deadline ends only its stream
 		w.Header().Set("Connection", "close")
 	}
 }

@@ -69,9 +69,6 @@ func (c *Client) postHoldings(ctx context.Context, timeout time.Duration, node, 
 	if err != nil {
 		return Holdings{}, err
 	}
-
-	ctx, release := c.ChooseConnection(ctx, node)
-	defer release()
 	answer, err := c.Call(ctx, timeout, peer.Request{Node: node, Path: "/blobs/holdings" + query, Body: bytes.NewReader(body)})
 	if err != nil {
 		return Holdings{}, err

@@ -27,6 +27,8 @@ type Self struct {
 	Members  Membership
 	Timeouts Patience
 	Log      *slog.Logger
+	// MayShareConnections, if set, reports whether all members accept shared connections.
+	MayShareConnections func() bool
 
 	Tasks tasks.Group // the background work of all layers; the creator of Self closes it
 	Stats Counters

@@ -45,7 +45,11 @@ func (s *sharedConnections) acquire(node string, n int) (number int, release fun
 // SharesConnections reports whether small requests of ctx to node share connections. Only those of a bulk job to
 // another zone do, so that a client's request never waits behind their bytes.
 func (c *Client) SharesConnections(ctx context.Context, node string) bool {
-	return bulk.IsInGroup(ctx) && !c.isInZone(node)
+	return bulk.IsInGroup(ctx) && !c.isInZone(node) && c.mayShareConnections()
+}
+
+func (c *Client) mayShareConnections() bool {
+	return c.self.MayShareConnections != nil && c.self.MayShareConnections()
 }
 
 // ChooseConnection returns the context for a small request to node. The caller must call release after the response.
@@ -55,7 +59,7 @@ func (c *Client) ChooseConnection(ctx context.Context, node string) (_ context.C
 	}
 
 	owners := c.listRemoteOwners(c.self.Members.Ring())
-	number, release := c.shared.acquire(node, countConnectionsToEach(owners))
+	number, release := c.shared.acquire(node, maxConnectionsPerOwner(owners))
 	return peer.WithSharedConnection(ctx, number), release
 }
 
@@ -63,18 +67,20 @@ func (c *Client) ChooseConnection(ctx context.Context, node string) (_ context.C
 // them to reach another zone.
 func (c *Client) OpenSharedConnections(ctx context.Context, blobs int) {
 	r := c.self.Members.Ring()
-	if r.WriteQuorum().Zones < 2 {
+	if r.WriteQuorum().Zones < 2 || !c.mayShareConnections() {
 		return
 	}
 
+	// With the default of three copies, at most two of each blob leave this zone.
 	owners := c.listRemoteOwners(r)
-	connections := min(len(owners)*min(blobs, countConnectionsToEach(owners)), maxSharedConnections)
+	perOwner := min(blobs, maxConnectionsPerOwner(owners))
+	connections := min(len(owners)*perOwner, 2*blobs, maxSharedConnections)
 	for i := range connections {
 		number := 1 + i/len(owners)
 		c.pingInBackground(peer.WithSharedConnection(ctx, number), owners[i%len(owners)].ID)
 	}
 }
 
-func countConnectionsToEach(owners []ring.Node) int {
+func maxConnectionsPerOwner(owners []ring.Node) int {
 	return max(1, maxSharedConnections/max(1, len(owners)))
 }

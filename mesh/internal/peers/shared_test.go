@@ -4,13 +4,16 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/http/httptrace"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/bulk"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -28,8 +31,14 @@ func newZones(remoteOwners int) peerstest.Members {
 	return members
 }
 
+func newClient(t *testing.T, members peers.Membership, others peerstest.Handler, mayShare bool) *peers.Client {
+	self, client := peerstest.NewNode(t, "here", members, others)
+	self.MayShareConnections = func() bool { return mayShare }
+	return client
+}
+
 func TestOnlyAJobSharesItsConnectionsToAnotherZone(t *testing.T) {
-	_, client := peerstest.NewNode(t, "here", newZones(1), nil)
+	client := newClient(t, newZones(1), nil, true)
 	job := bulk.NewJobBudget().NewGroup(t.Context()).Context()
 	for name, row := range map[string]struct {
 		ctx  context.Context
@@ -47,10 +56,33 @@ func TestOnlyAJobSharesItsConnectionsToAnotherZone(t *testing.T) {
 			t.Errorf("%s gets the shared connection %d, want %d", name, got, row.want)
 		}
 	}
+
+	if newClient(t, newZones(1), nil, false).SharesConnections(job, "far0") {
+		t.Error("a job shares connections during an upgrade, when some members do not accept that")
+	}
+}
+
+func TestAFailedRequestOnASharedConnectionIsRepeatedOnce(t *testing.T) {
+	attempts := 0
+	client := newClient(t, newZones(1), func(_ http.ResponseWriter, r *http.Request) error {
+		if attempts++; attempts < 10 {
+			httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{Reused: true})
+		}
+		return peerstest.ErrRefused
+	}, true)
+	ctx, cancel := context.WithCancelCause(peer.WithSharedConnection(t.Context(), 1))
+	defer cancel(nil)
+	req, _ := http.NewRequestWithContext(ctx, http.MethodPut, "https://far0/", nil)
+	body := peers.NewOutgoingBody(nil, peers.SendTimeouts{Stall: time.Hour}, cancel)
+	defer body.Finish()
+
+	if _, err := client.DoWithBody(req, body, 0, false); err == nil || attempts != 2 {
+		t.Errorf("the request gives %v after %d attempts, want a failure after 2", err, attempts)
+	}
 }
 
 func TestARequestTakesTheFirstOfTheLeastBusyConnections(t *testing.T) {
-	_, client := peerstest.NewNode(t, "here", newZones(16), nil) // three connections to each
+	client := newClient(t, newZones(16), nil, true) // three connections to each
 	job := bulk.NewJobBudget().NewGroup(t.Context()).Context()
 	var numbers []int
 	choose := func(node string) (release func()) {
@@ -82,14 +114,17 @@ func TestConnectionsThatAreOpenedAhead(t *testing.T) {
 	for name, row := range map[string]struct {
 		owners, blobs   int
 		isOneZoneEnough bool
+		hasOldMember    bool
 		want, wantLast  int // connections, and their highest number
 	}{
-		"few blobs":          {owners: 2, blobs: 3, want: 6, wantLast: 3},
-		"many blobs":         {owners: 2, blobs: 1000, want: 48, wantLast: 24},
-		"many nodes":         {owners: 60, blobs: 1000, want: 48, wantLast: 1},
-		"no blobs":           {owners: 2},
-		"no live owner":      {blobs: 3},
-		"one zone is enough": {owners: 2, blobs: 3, isOneZoneEnough: true},
+		"few blobs":             {owners: 2, blobs: 3, want: 6, wantLast: 3},
+		"many blobs":            {owners: 2, blobs: 1000, want: 48, wantLast: 24},
+		"many nodes":            {owners: 60, blobs: 1000, want: 48, wantLast: 1},
+		"few blobs, many nodes": {owners: 60, blobs: 3, want: 6, wantLast: 1},
+		"during an upgrade":     {owners: 2, blobs: 3, hasOldMember: true},
+		"no blobs":              {owners: 2},
+		"no live owner":         {blobs: 3},
+		"one zone is enough":    {owners: 2, blobs: 3, isOneZoneEnough: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			type connection struct {
@@ -104,10 +139,11 @@ func TestConnectionsThatAreOpenedAhead(t *testing.T) {
 				opened[connection{r.URL.Host, peer.SharedConnection(r.Context())}] = true
 				return nil
 			}
-			_, client := peerstest.NewNode(t, "here", zoneSurvivors{newZones(row.owners)}, serve)
+			var members peers.Membership = zoneSurvivors{newZones(row.owners)}
 			if row.isOneZoneEnough {
-				_, client = peerstest.NewNode(t, "here", newZones(row.owners), serve)
+				members = newZones(row.owners)
 			}
+			client := newClient(t, members, serve, !row.hasOldMember)
 
 			client.OpenSharedConnections(t.Context(), row.blobs)
 			synctest.Wait()

@@ -181,14 +181,21 @@ const maxRoundTrip = time.Second
 // acceptAndRunPass is Apply for a valid list.
 func (a *Applier) acceptAndRunPass(ctx context.Context, list sitelist.List, opts ApplyOptions) (ApplyResult, error) {
 	finishConfirming := a.startConfirming(ctx, list.Images)
+	revision := a.cfg.Ledger.Revision()
 	began := time.Now()
 	isOlder, err := a.acceptList(ctx, list, opts, a.cfg.Now())
-	roundTrip := min(time.Since(began), maxRoundTrip)
+
+	// Only a commit takes a round trip, and shows that the replica is current.
+	var roundTrip time.Duration
+	if err == nil && !isOlder && a.cfg.Ledger.Revision() != revision {
+		roundTrip = min(time.Since(began), maxRoundTrip)
+	}
 	caughtUpUntil := time.Now().Add(roundTrip)
 	confirmed := finishConfirming(roundTrip) // a confirmation that is cut off costs the pass two round trips
 	if err != nil {
 		return ApplyResult{}, err
 	}
+
 	if view := a.cfg.Ledger.loadOrLast(); isOlder && view != nil && view.Scopes[opts.Scope] != nil && view.Scopes[opts.Scope].IsPolled {
 		opts.Offline = false // only the centre knows the referrers and children that the newer list needs
 	}

@@ -56,6 +56,13 @@ func (s *staleStore) Sync(ctx context.Context) error {
 	return s.Store.Sync(ctx)
 }
 
+func (s *staleStore) Version() uint64 {
+	if !s.isSynced {
+		return s.Store.Version() - 1
+	}
+	return s.Store.Version()
+}
+
 func (s *staleStore) List(prefix string) ([]settings.Record, error) {
 	if !s.isSynced {
 		return s.old, nil
