@@ -401,3 +401,71 @@ func TestConcurrentRecordsShareOneSyncOfTheDirectory(t *testing.T) {
 		}
 	}
 }
+
+func TestRecordsOfOneRepositoryShareAFileUntilTheyDiffer(t *testing.T) {
+	t.Parallel()
+	records := &store{dir: t.TempDir()}
+	add := func(blob, repo string) os.FileInfo {
+		d := digest.FromString(blob)
+		addErr := records.add(d, []string{repo})
+		info, err := os.Stat(records.path(d))
+		if err := cmp.Or(addErr, err); err != nil {
+			t.Fatal(err)
+		}
+		return info
+	}
+
+	if !os.SameFile(add("first", appRepo), add("second", appRepo)) {
+		t.Error("two records of one repository have a file each, want that they share one")
+	}
+	add("other", siblingRepo)
+	add("first", siblingRepo)
+	add("third", appRepo)
+
+	reopened := &store{dir: records.dir}
+	for blob, want := range map[string][]string{
+		"first":  {appRepo, siblingRepo},
+		"second": {appRepo},
+		"third":  {appRepo},
+		"other":  {siblingRepo},
+	} {
+		if got := reopened.repos(digest.FromString(blob)); !slices.Equal(got, want) {
+			t.Errorf("after a restart the record of %s is %q, want %q", blob, got, want)
+		}
+	}
+}
+
+func TestANewRecordIsNotPrunedWithOldOnesOfItsRepository(t *testing.T) {
+	t.Parallel()
+	records := &store{dir: t.TempDir()}
+	old, recent := digest.FromString("old"), digest.FromString("recent")
+	yesterday := time.Now().Add(-24 * time.Hour)
+	err := cmp.Or(
+		records.add(old, []string{appRepo}),
+		os.Chtimes(records.path(old), yesterday, yesterday),
+		records.add(recent, []string{appRepo}),
+		records.prune(t.Context(), time.Hour, func(digest.Digest) bool { return false }),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	reopened := &store{dir: records.dir}
+	if reopened.repos(old) != nil || reopened.repos(recent) == nil {
+		t.Errorf("a prune leaves the old record %q and the recent one %q, want only the second",
+			reopened.repos(old), reopened.repos(recent))
+	}
+}
+
+func TestARecordIsSavedIfItCannotBeLinked(t *testing.T) {
+	t.Parallel()
+	records := &store{dir: t.TempDir()}
+	d := digest.FromString("layer")
+	err := cmp.Or(
+		os.WriteFile(records.path(d), nil, 0o600), // a damaged record takes the name
+		records.add(d, []string{appRepo}),
+	)
+	if got := (&store{dir: records.dir}).repos(d); err != nil || !slices.Equal(got, []string{appRepo}) {
+		t.Errorf("after a restart the record is %q, want %s: %v", got, appRepo, err)
+	}
+}

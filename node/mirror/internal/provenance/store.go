@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -27,6 +28,9 @@ const (
 
 	// maxConcurrentWrites limits the record files that are written at once. Each may block a thread in a sync.
 	maxConcurrentWrites = 64
+
+	// templateTTL is how long new records link to one template. They share its modification time, which prune takes for their age.
+	templateTTL = time.Minute
 )
 
 // store lists, for each blob, the mirrored repositories for which the mesh obtained it
@@ -43,6 +47,8 @@ type store struct {
 	nextBatch *flushBatch // the batch that has not begun; may be nil
 
 	writeMu sync.Mutex // orders the batches; separate from mu so that readers never wait for fsync
+
+	templateWrites singleflight.Group // by path
 }
 
 func (s *store) path(d digest.Digest) string {
@@ -190,13 +196,42 @@ func (s *store) writeFiles(batch *flushBatch) error {
 			continue
 		}
 		writing.Go(func() error {
-			w.err = replaceFile(s.path(d), strings.Join(w.repos, "\n")+"\n")
+			w.err = s.writeFile(d, w.repos)
 			return nil
 		})
 	}
 	_ = writing.Wait() // the goroutines return no errors
 
 	return durable.SyncFolder(s.dir)
+}
+
+// writeFile writes the record of d. The caller syncs the directory.
+func (s *store) writeFile(d digest.Digest, repos []string) error {
+	content := strings.Join(repos, "\n") + "\n"
+
+	// Most records name one repository, and many in a row the same. A hard link needs no inode, block or sync of its
+	// own, and is safe because no file is changed in place. It fails if the record exists, or the file system has no links.
+	if len(repos) == 1 && s.linkToTemplate(s.path(d), content) == nil {
+		return nil
+	}
+	return replaceFile(s.path(d), content)
+}
+
+// linkToTemplate creates path as a hard link to a template: a file that is named after its content. To prune, a
+// template is a temporary file.
+func (s *store) linkToTemplate(path, content string) error {
+	template := filepath.Join(s.dir, "template-"+digest.FromString(content).Encoded())
+	_, err, _ := s.templateWrites.Do(template, func() (any, error) {
+		info, err := os.Stat(template)
+		if err == nil && time.Since(info.ModTime()) < templateTTL {
+			return nil, nil
+		}
+		return nil, replaceFile(template, content)
+	})
+	if err != nil {
+		return err
+	}
+	return os.Link(template, path)
 }
 
 // replaceFile atomically replaces the file at path. The caller syncs the directory.
