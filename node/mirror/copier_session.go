@@ -133,6 +133,7 @@ func isRateLimited(err error) bool { return errors.Is(err, oci.ErrTooManyRequest
 func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() error) error {
 	policy.firstDelay = s.m.Pause
 	hasTurn := false
+	hasTrustedRetryAfter := false
 	defer func() {
 		if hasTurn {
 			<-s.retryTurn
@@ -150,6 +151,13 @@ func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() e
 			if !isFirst {
 				return nil
 			}
+		}
+
+		// The first wait is no longer than the upstream has asked for. If it refuses again, its word is not enough.
+		asked := time.Until(s.client.registry.Budget().Until)
+		if isRateLimited(err) && hasTurn && asked > 0 && !hasTrustedRetryAfter {
+			hasTrustedRetryAfter = true
+			delay = min(delay, asked)
 		}
 		if isRateLimited(err) {
 			return s.waitWithReason(ctx, delay, s.u.Host+" is rate-limiting or overloaded")

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/http"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,6 +39,31 @@ func TestRetryPolicy(t *testing.T) {
 		defer cancel()
 		if err := (retryPolicy{attempts: 2, firstDelay: time.Hour}).do(ctx, func() error { return down }); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("after the deadline: %v", err)
+		}
+	})
+}
+
+func TestASyncTrustsRetryAfterOnceAndThenBacksOff(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "three refusals", func(m *loneMirror) {
+		var arrivals []time.Time
+		m.setHandler(func(w http.ResponseWriter, r *http.Request) {
+			arrivals = append(arrivals, time.Now())
+			if len(arrivals) <= 3 {
+				w.Header().Set("Retry-After", "1")
+				w.WriteHeader(http.StatusTooManyRequests)
+			}
+		})
+		client := m.clientOf(mirroredRepo)
+
+		m.check(newCopySession(client, client.u).callUpstream(m.t.Context(), client.registry.Ping))
+
+		var waits []time.Duration
+		for i := 1; i < len(arrivals); i++ {
+			waits = append(waits, arrivals[i].Sub(arrivals[i-1]).Round(time.Second))
+		}
+		if want := []time.Duration{time.Second, 2 * m.Pause, 4 * m.Pause}; !slices.Equal(waits, want) {
+			m.t.Errorf("after refusals with a Retry-After of 1 s, the request waited %v, want %v", waits, want)
 		}
 	})
 }
