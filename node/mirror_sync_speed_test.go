@@ -119,6 +119,39 @@ func TestSyncAsksOnceForAnAbsentReferrersAPI(t *testing.T) {
 	})
 }
 
+func TestSyncAsksForReferrersWhileItResolvesAKnownTag(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := c.farUpstream(t)
+		image := s.Image("app", "amd64", []int{1}, "v")
+		repo := s.Host + "/app"
+		c.sync(0, admin.Sync{Repo: repo})
+		c.synced(0, repo)
+		expectCopied := func(signature oci.Descriptor) {
+			t.Helper()
+			c.again(0, repo)
+			if _, err := c.nodes[0].catalog.ManifestHere(repo, signature.Digest); err != nil {
+				t.Errorf("a later signature was not copied: %v", err)
+			}
+		}
+
+		c.again(0, repo) // opens the second connection
+		s.Reset()
+		run := c.again(0, repo)
+		roundTrips := run.Ended.Sub(run.Began) / farRoundTrip
+		if requests := s.Counts().Requests; roundTrips > 2 || requests["GET referrers"] != 1 {
+			t.Errorf("a run with nothing new took %d round trips for %v, want 2, and one request for referrers", roundTrips, requests)
+		}
+
+		expectCopied(s.Referrer("app", "application/signature", image))
+
+		// The early answer is about the tag's old image.
+		next := s.Image("app", "amd64", []int{2}, "v")
+		expectCopied(s.Referrer("app", "application/signature", next))
+	})
+}
+
 func TestSyncSpendsAPullLimitOnWholeImages(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

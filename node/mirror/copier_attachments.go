@@ -99,13 +99,21 @@ type referrersAPI struct {
 	isAsked  atomic.Bool
 	answered chan struct{} // closed when the first request has ended
 	isAbsent atomic.Bool
+	probed   referrersAnswer // set by probeReferrersAPI; valid once answered is closed
+}
+
+// referrersAnswer is the result of upstream.Registry.ReferrersFromAPI for one subject.
+type referrersAnswer struct {
+	subject   digest.Digest
+	referrers []oci.Descriptor
+	support   upstream.ReferrersSupport
+	err       error
 }
 
 // listReferrers is upstream.Registry.Referrers without the requests whose answers are known.
 func (t *tagCopy) listReferrers(ctx context.Context, subject digest.Digest) (referrers []oci.Descriptor, err error) {
-	referrers, support, err := t.askReferrersAPI(ctx, subject)
-	if support == upstream.ReferrersAnswered {
-		return referrers, err
+	if answer := t.askReferrersAPI(ctx, subject); answer.support == upstream.ReferrersAnswered {
+		return answer.referrers, answer.err
 	}
 
 	// A tag may have moved since the list was read, and its new image been signed.
@@ -119,30 +127,64 @@ func (t *tagCopy) listReferrers(ctx context.Context, subject digest.Digest) (ref
 	return referrers, err
 }
 
-// askReferrersAPI is upstream.Registry.ReferrersFromAPI, unless the repository has shown that it has no such API.
-func (c *tagCopier) askReferrersAPI(
-	ctx context.Context, subject digest.Digest,
-) (referrers []oci.Descriptor, support upstream.ReferrersSupport, err error) {
+// probeReferrersAPI sends the repository's first request for referrers in the background, unless it has been sent.
+// All tags wait for that answer, so a tag asks about its stored image while the upstream resolves it.
+func (c *tagCopier) probeReferrersAPI(ctx context.Context, stored digest.Digest, resolved <-chan digest.Digest) (wait func()) {
 	api := &c.referrersAPI
+	if api.isAsked.Swap(true) {
+		return func() {}
+	}
+
+	go func() {
+		defer close(api.answered)
+		answer := c.requestReferrers(ctx, stored)
+
+		// If the tag has moved, the upstream may have deleted the image, and a 404 says nothing about the API.
+		if <-resolved == stored {
+			api.probed = answer
+			api.noteIfAbsent(answer)
+		}
+	}()
+	return func() { <-api.answered }
+}
+
+func (api *referrersAPI) noteIfAbsent(answer referrersAnswer) {
+	if answer.support == upstream.ReferrersUnrouted {
+		api.isAbsent.Store(true)
+	}
+}
+
+// askReferrersAPI is requestReferrers, unless the probe has the answer, or the repository has shown that it has no such API.
+func (t *tagCopy) askReferrersAPI(ctx context.Context, subject digest.Digest) referrersAnswer {
+	api := &t.referrersAPI
 	if isFirst := !api.isAsked.Swap(true); isFirst {
 		defer close(api.answered)
 	} else {
 		select {
 		case <-api.answered:
 		case <-ctx.Done():
-			return nil, upstream.ReferrersAnswered, context.Cause(ctx)
+			return referrersAnswer{support: upstream.ReferrersAnswered, err: context.Cause(ctx)}
 		}
 	}
 	if api.isAbsent.Load() {
-		return nil, upstream.ReferrersUnrouted, nil
+		return referrersAnswer{support: upstream.ReferrersUnrouted}
 	}
 
-	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
-		referrers, support, err = c.client.registry.ReferrersFromAPI(ctx, c.upstreamRepo, subject)
+	// An image may have been signed after the probe, and before a tag has moved to it.
+	if api.probed.subject == subject && !t.isMove.Load() {
+		return api.probed
+	}
+	answer := t.requestReferrers(ctx, subject)
+	api.noteIfAbsent(answer)
+	return answer
+}
+
+// requestReferrers is upstream.Registry.ReferrersFromAPI within the limits for background work.
+func (c *tagCopier) requestReferrers(ctx context.Context, subject digest.Digest) referrersAnswer {
+	a := referrersAnswer{subject: subject}
+	a.err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
+		a.referrers, a.support, err = c.client.registry.ReferrersFromAPI(ctx, c.upstreamRepo, subject)
 		return err
 	})
-	if support == upstream.ReferrersUnrouted {
-		api.isAbsent.Store(true)
-	}
-	return referrers, support, err
+	return a
 }

@@ -330,7 +330,7 @@ func (c *tagCopier) chooseRoot(
 ) (root oci.Descriptor, resolvedAt time.Time, err error) {
 	chosen := from
 	if from == "" || !c.m.Immutable(tag.repo, tag.name) {
-		root, resolvedAt, err = c.resolveAtUpstream(ctx, tag.name)
+		root, resolvedAt, err = c.resolveAtUpstream(ctx, tag.name, from)
 		c.client.trackBlock(ctx, c.repo, root.Digest, err)
 		if oci.IsManifestUnknown(err) {
 			c.client.dropSighting(ctx, tag)
@@ -395,10 +395,25 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 }
 
 // resolveAtUpstream returns the manifest that the tag names at the upstream, and when the request was sent.
-func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (head oci.Descriptor, sent time.Time, err error) {
+// stored is the tag's image in the mesh, or "".
+func (c *tagCopier) resolveAtUpstream(
+	ctx context.Context, tag string, stored digest.Digest,
+) (head oci.Descriptor, sent time.Time, err error) {
+	resolved := make(chan digest.Digest, 1)
+	if c.rule.isRun && stored != "" && !isAttachmentTag(tag) {
+		waitForProbe := c.probeReferrersAPI(ctx, stored, resolved)
+		defer waitForProbe()
+	}
+	defer close(resolved)
+
 	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		sent = time.Now()
 		head, err = c.client.registry.Head(ctx, c.upstreamRepo, tag)
+
+		// The probe gets the result of the first attempt, so that other tags do not wait for the retries of this one.
+		if len(resolved) == 0 {
+			resolved <- head.Digest
+		}
 		return err
 	})
 	if errors.Is(err, oci.ErrManifestUnknown) {
