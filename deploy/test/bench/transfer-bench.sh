@@ -9,7 +9,7 @@
 #                          limits has the last release as its default
 #   TRANSFER_PEERS         default "crane regsync skopeo"; empty, no peer runs
 #   TRANSFER_JOBS          how many images a peer copies at once; each number is tried; default "128 48 20"
-#   TRANSFER_IMAGES        default "200 2000" in sync, 200 in site, 24 in cold, and 40 in restore, limits and kill
+#   TRANSFER_IMAGES        default "200 2000" in sync, "1 40 400" in restore, 200 in site, 24 in cold, and 40 in limits and kill
 #   TRANSFER_REPOSITORIES  default one for ten images
 #   TRANSFER_LAYERS        of each platform, above one that all images share; default 3
 #   TRANSFER_LAYER_BYTES   default 16000
