@@ -2,6 +2,7 @@ package trust
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"sync"
@@ -70,5 +71,29 @@ func TestSharedConnectionsCarryManyRequestsAndEndWithMembership(t *testing.T) {
 	here.SetMembers(members[:1])
 	if n := openConnections(here); n != 0 {
 		t.Errorf("%d connections stay open to a removed member, want none", n)
+	}
+}
+
+func TestOnlyAStrictClientRefusesANonMemberOnEachKindOfConnection(t *testing.T) {
+	secret := make([]byte, minSecretBytes)
+	here := stranger(t, secret, NewID(), metadata.Cluster{})
+	there := stranger(t, secret, NewID(), metadata.Cluster{})
+	dialer, _ := countingDialer(here, servePeer(t, there))
+	for isStrict, want := range map[bool]error{true: ErrNotMember, false: nil} {
+		client := dialer.Client(isStrict)
+		defer client.CloseIdleConnections()
+
+		for _, connection := range []int{0, 1} {
+			ctx := peer.WithSharedConnection(t.Context(), connection)
+			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+there.id+"/hello", nil)
+			resp, err := client.Do(req)
+			if err == nil {
+				_ = resp.Body.Close()
+			}
+
+			if !errors.Is(err, want) {
+				t.Errorf("strict: %t, connection %d: the request gives %v, want %v", isStrict, connection, err, want)
+			}
+		}
 	}
 }
