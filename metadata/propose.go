@@ -283,8 +283,8 @@ func (c *Catalog) isSoleVoter() bool {
 	return raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration()) == c.cfg.ID
 }
 
-// requestAnnouncement wakes announceCommitsLoop after a commit. A job's next write announces the commit as well, and
-// would wait a round trip behind the barrier's request. So it gets some time to come.
+// requestAnnouncement wakes announceCommitsLoop after a commit. In a job it waits for jobStepDelay first, because the
+// job's next write announces the commit too, and a barrier's request would delay that write by a round trip.
 func (c *Catalog) requestAnnouncement(ctx context.Context) {
 	if findDeferredWait(ctx) == nil {
 		backoff.Wake(c.barrierDue)

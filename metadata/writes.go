@@ -175,7 +175,7 @@ func (c *Catalog) commit(ctx context.Context, what string, cmd *wire.Command) er
 // writeAndAwaitMembers commits cmd and waits for all live members to apply it. It is for deletions
 // and settings, which must be in effect on every node when the client gets its response.
 func (c *Catalog) writeAndAwaitMembers(ctx context.Context, what string, cmd *wire.Command) (everywhere bool, err error) {
-	ctx = context.WithValue(ctx, deferredWaitKey{}, nil) // so that the commit is announced at once
+	ctx = context.WithValue(ctx, deferredWaitKey{}, nil) // requestAnnouncement must not delay this commit
 	out, err := c.write(ctx, cmd)
 	if err != nil {
 		return false, wrapWrite(what, err)

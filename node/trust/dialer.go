@@ -115,7 +115,7 @@ func (d *Dialer) Client(strict bool) *http.Client {
 
 	shared := d.newTransport(ProtoHTTP2, strict)
 	shared.ForceAttemptHTTP2 = true
-	shared.MaxConnsPerHost = 1 // or each request would dial until the first handshake has ended
+	shared.MaxConnsPerHost = 1 // requests wait for the first handshake, instead of dialling their own
 	shared.HTTP2.PingTimeout = sharedPingTimeout
 
 	return &http.Client{

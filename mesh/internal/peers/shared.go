@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// maxSharedConnections is how many connections to other zones carry the small requests of restores and imports. One
-// would spend many round trips in TCP's slow start. One for each request would add a handshake of about 6 KB to it.
+// maxSharedConnections is how many connections to other zones carry the small requests of restores and imports. A single
+// connection would spend many round trips in TCP's slow start, and a connection for each request 6 KB on its handshake.
 const maxSharedConnections = 48
 
 // sharedConnections counts the requests on each shared connection. The zero value is ready for use.

@@ -39,7 +39,7 @@ func (t *Transport) gatherEntries(id raft.ServerID, args *raft.AppendEntriesRequ
 
 		known := len(entries)
 		entries = t.fillBatch(args.PrevLogEntry, entries, RaftBatchEntries, maxGatheredBytes)
-		if len(entries) == known && known > 0 { // a request without entries delays nobody
+		if len(entries) == known && known > 0 { // an empty request waits on, because it delays no write
 			break
 		}
 	}
