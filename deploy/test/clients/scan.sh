@@ -260,7 +260,10 @@ case_gaps() {
 warns_of_failures() {
   local n metric
   metric=$(for n in 1 2 3; do ask -sSf "https://${public[n]}/metrics"; done | sed -n 's/^flotilla_scan_result_old //p')
-  flotilla status --json | jq -e "(tostring | contains(\"most scans have failed\")) == $1 and (\"$metric\" == \"1\") == $1"
+
+  # Since case_recall, a machine runs a blocked image, for which status exits with 1.
+  flotilla status --json >status.json || (($? == 1)) || return
+  jq -e "(tostring | contains(\"most scans have failed\")) == $1 and (\"$metric\" == \"1\") == $1" status.json
 }
 
 case_failures() {
