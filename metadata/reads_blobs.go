@@ -23,8 +23,11 @@ func (c *Catalog) WantedUnsized(after digest.Digest, n int) ([]Want, error) {
 	return all, wrapReadError("wanted blobs", err)
 }
 
-// WaitApplied blocks until Applied reaches index, or ctx ends.
+// WaitApplied blocks until Applied reaches index, or ctx ends. It fails at once while the disk is stalled.
 func (c *Catalog) WaitApplied(ctx context.Context, index uint64) error {
+	if c.isSuspended() && c.state.Applied() < index {
+		return errStalled
+	}
 	return wrapReadError("the log", c.state.WaitApplied(ctx, index))
 }
 

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -53,6 +54,14 @@ func TestStalledVotersServeAndReturn(t *testing.T) {
 						must(t, n.push("r", "during", 3))
 					} else if s := n.Status(); s.Leader != "" || s.State == "leader" {
 						t.Errorf("the stalled %s is a %s with the leader %q", n.id, s.State, s.Leader)
+					}
+				}
+				if n := stalled[0]; len(stalled) == 1 { // the status of every node waits for this answer
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer cancel()
+					must(t, n.WaitApplied(ctx, n.Applied()))
+					if err := n.WaitApplied(ctx, n.Applied()+1); err == nil || ctx.Err() != nil {
+						t.Errorf("the stalled %s answers a wait for the next entry with %v; want an error at once", n.id, err)
 					}
 				}
 				resume()
