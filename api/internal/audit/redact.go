@@ -39,7 +39,7 @@ func treatmentOf(field string) treatment {
 		"events", "format", "registry", "contentType", "urlBy", // webhooks
 		"for", "untagged", "ignore", "signedBy", "by", "type", "within", "source", "actualSource", "sourceRef", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
-		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles
+		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "namedAt", "public", "bundleKeys", "retiredKeys", // sites and bundles
 		"accepted",           // the names of stolen secrets that stay in use
 		"region", "urlStyle", // the bucket
 		"survive", "mainZone", "keepUntagged", "ignorePullsBy", "machineAccounts", "passwordLifetime":
