@@ -255,6 +255,12 @@ func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, options rest
 		return 0, err
 	}
 	defer leave()
+
+	ended := make(chan struct{})
+	c.restoreEnded.Store(&ended)
+	defer close(ended)
+	defer c.restoreEnded.CompareAndSwap(&ended, nil)
+
 	voting, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if err := c.becomeSoleVoter(voting); err != nil {

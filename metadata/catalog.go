@@ -79,6 +79,8 @@ type Catalog struct {
 	restoring     atomic.Bool      // a backup is being restored, so proposals are rejected
 	lastMemberIDs []string         // members as of the last publishMembers, which owns this field
 
+	restoreEnded atomic.Pointer[chan struct{}] // set while this leader runs a restore, and closed at its end
+
 	readRounds     atomic.Uint64          // total read index rounds started by this node
 	readIndexCalls callBatcher[readIndex] // batches this node's read index requests to the leader
 	leaderChecks   callBatcher[uint64]    // batches the leader's quorum checks

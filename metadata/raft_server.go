@@ -49,6 +49,23 @@ func (s raftServer) PrepareAppend(a *raft.AppendEntriesRequest) { attachPrevEntr
 
 func (s raftServer) SendBarrier() { s.c.sendBarrierAsync() }
 
+// WatchRestore implements raftnet.Server.
+func (s raftServer) WatchRestore() (await func(timeout time.Duration) bool) {
+	ended := s.c.restoreEnded.Load()
+	return func(timeout time.Duration) bool {
+		if ended == nil || !s.c.isSoleVoter() { // the demotions before the last need the other voters
+			return false
+		}
+
+		select {
+		case <-*ended:
+			return true
+		case <-time.After(timeout):
+			return false
+		}
+	}
+}
+
 func (s raftServer) MayCampaign(term, index uint64) bool {
 	return !s.c.hasJustAbandonedLead() && s.c.isEligibleLeader(state.Position{Term: term, Index: index})
 }

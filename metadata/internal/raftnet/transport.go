@@ -43,6 +43,9 @@ type Server interface {
 	PrepareAppend(*raft.AppendEntriesRequest)
 	// SendBarrier makes Raft replicate again. It does not block.
 	SendBarrier()
+	// WatchRestore returns a function that waits for the running restore, if that is about to replace the log or has
+	// done so. It reports whether the restore has ended within timeout.
+	WatchRestore() (await func(timeout time.Duration) bool)
 
 	// ObserveLogEnd receives the last index of a member that has answered. It does not block.
 	ObserveLogEnd(id raft.ServerID, index uint64)
@@ -149,7 +152,16 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		return err
 	}
 
+	awaitRestore := t.cfg.Server.WatchRestore()
 	t.gatherEntries(id, args)
+
+	// After a restore the member needs a snapshot, which this request would delay by a round trip. A rejection makes
+	// Raft read its log again.
+	if awaitRestore(t.links.get(id).roundTrip) {
+		*resp = raft.AppendEntriesResponse{Term: args.Term, LastLog: args.PrevLogEntry, NoRetryBackoff: true}
+		return nil
+	}
+
 	batch := limitBatchSize(args.Entries)
 	args.Entries = t.extendBatch(id, args.Term, batch) // Raft resumes after the last entry left in args
 	t.cfg.Server.PrepareAppend(args)

@@ -96,6 +96,10 @@ type fakeServer struct {
 	lastIndex                 uint64 // 0 for an endless log
 }
 
+func (fakeServer) WatchRestore() func(time.Duration) bool {
+	return func(time.Duration) bool { return false }
+}
+
 func (s fakeServer) IsLeaderInTerm(term uint64) bool     { return term == s.term }
 func (fakeServer) IsNonVoter(raft.ServerID) bool         { return false }
 func (fakeServer) CommitIndex() uint64                   { return 0 }
