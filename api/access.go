@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -41,7 +42,7 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
-	isAuditHandled bool // appendToAuditTrail has run
+	hasAuditedStart atomic.Bool // an import has entered the audit trail with its first change
 
 	refusesUnknownFields bool // see checkDeclaredInput
 

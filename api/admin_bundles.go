@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
-	"sync"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -50,17 +49,9 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 	state.subject = "import"
 	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
 
-	// The site's ledger changes three times. Other members need only its last state, and apply that while the entry
-	// of the audit trail is committed.
 	ctx, awaitMembers := s.Catalog.DeferWaitForMembers(contextWithActor(r))
 	result, err := s.Admin.Bundles.Import(ctx, r.Body, state.accountName, opts)
-	var auditing sync.WaitGroup
-	if err == nil {
-		auditing.Go(func() { s.appendToAuditTrail(r, "admin", http.StatusOK, nil) })
-	}
 	awaitMembers()
-	auditing.Wait()
-
 	if err != nil {
 		return err
 	}

@@ -95,7 +95,8 @@ func (s *server) withAuditor(r *http.Request, routeName string) *http.Request {
 		return r
 	}
 	diff := new(committedDiff)
-	requestStateFrom(r).diff = diff
+	state := requestStateFrom(r)
+	state.diff = diff
 	return r.WithContext(metadata.WithAuditor(r.Context(), func(actor string, edits []metadata.Edit) (metadata.AuditEntry, func()) {
 		op := s.findOperation(r, routeName) // only now, because a form is named in the body
 		if isSSOLogin {
@@ -103,13 +104,19 @@ func (s *server) withAuditor(r *http.Request, routeName string) *http.Request {
 		} else if !op.IsManagement {
 			edits = nil
 		}
-		return diff.describe(edits, func() trailEntry {
+		entry, onCommit := diff.describe(edits, func() trailEntry {
 			e := s.newTrailEntry(r, op)
 			if isSSOLogin { // the request has no account until this commit
 				e.account = actor
 			}
 			return e
 		})
+
+		// An import writes its ledger before it deletes an image or moves a tag, so no crash can leave these unrecorded.
+		if onCommit == nil && op.ID == importOperation && !state.hasAuditedStart.Load() {
+			return s.newTrailEntry(r, op).encode(), func() { state.hasAuditedStart.Store(true) }
+		}
+		return entry, onCommit
 	}))
 }
 
@@ -139,13 +146,17 @@ func (s *server) reduceToSSORights(edits []metadata.Edit) (reduced []metadata.Ed
 }
 
 // appendToAuditTrail records an operation of isKeptWithoutDiff that was answered with status. It runs before the response
-// ends, and also if the client has left, because that client may have most of a backup.
+// ends, and also if the client has left, because that client may have most of a backup. An import whose start is recorded
+// gets a second entry only if it has failed.
 func (s *server) appendToAuditTrail(r *http.Request, routeName string, status int, failure error) {
 	state := requestStateFrom(r)
-	if state.diff == nil || status/100 != 2 || state.isAuditHandled {
+	needsEntry := status/100 == 2
+	if state.hasAuditedStart.Load() {
+		needsEntry = failure != nil
+	}
+	if state.diff == nil || !needsEntry {
 		return
 	}
-	state.isAuditHandled = true
 
 	op := s.findOperation(r, routeName)
 	if !isKeptWithoutDiff(op) || oci.IsDryRun(r.Context()) {
@@ -153,7 +164,9 @@ func (s *server) appendToAuditTrail(r *http.Request, routeName string, status in
 	}
 	e := s.newTrailEntry(r, op)
 	e.byAdmin = true // only they get here, and a restore may have replaced the account
-	if failure != nil {
+	if state.hasAuditedStart.Load() {
+		e.details.Error = "the import did not finish"
+	} else if failure != nil {
 		e.details.Error = "the response was interrupted"
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), auditAppendTimeout)

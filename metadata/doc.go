@@ -30,6 +30,7 @@
 //	writes_deletion.go     deletes many tags and manifests in one transaction
 //	undelete.go            undoes deletions, and forgets the old ones
 //	pulls.go               records when manifests were last pulled
+//	writes_job.go          several changes of settings in a row, whose waits for the members overlap
 //	writes_policy.go       writes of the number of copies, the survival goal and the main zone
 //	writes_promote.go      copies an image to another repository in one transaction
 //	writes_cluster.go      several settings of the mesh, changed in one transaction with other settings

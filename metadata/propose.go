@@ -25,9 +25,6 @@ const (
 	maxCommandSize = 6 << 20          // in bytes; fits the longest reference list of a 4 MiB index, with a margin
 )
 
-// jobStepDelay is about the longest that a job computes between two writes.
-const jobStepDelay = 30 * time.Millisecond
-
 // errNotLeader guarantees that the command was not appended. It is used only between nodes. Detail
 // holds the leader's UUID, if known.
 var errNotLeader = &oci.Error{Kind: "not-leader", Code: "UNAVAILABLE", Message: "this node does not lead the mesh"}
@@ -281,16 +278,6 @@ func (c *Catalog) votersAndNonVoters() (voters, others []string) {
 
 func (c *Catalog) isSoleVoter() bool {
 	return raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration()) == c.cfg.ID
-}
-
-// requestAnnouncement wakes announceCommitsLoop after a commit. In a job it waits for jobStepDelay first, because the
-// job's next write announces the commit too, and a barrier's request would delay that write by a round trip.
-func (c *Catalog) requestAnnouncement(ctx context.Context) {
-	if findDeferredWait(ctx) == nil {
-		backoff.Wake(c.barrierDue)
-		return
-	}
-	time.AfterFunc(jobStepDelay, func() { backoff.Wake(c.barrierDue) })
 }
 
 // announceCommitsLoop tells followers about commits promptly. Followers learn the commit index only from

@@ -3,7 +3,6 @@ package metadata
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
@@ -34,52 +33,11 @@ func (c *Catalog) Change(ctx context.Context, actor string, changes ...Change) (
 		return false, fmt.Errorf("change settings: %w", err)
 	}
 	cmd := &wire.Command{Actor: actor, Op: &wire.Command_Settings{Settings: op}}
-	deferred := findDeferredWait(ctx)
-	if deferred == nil {
+	job := findJob(ctx)
+	if job == nil {
 		return c.writeAndAwaitMembers(ctx, "change settings", cmd)
 	}
-
-	out, err := c.write(ctx, cmd)
-	deferred.add(out.Index)
-	return false, wrapWrite("change settings", err)
-}
-
-type deferredWaitKey struct{}
-
-// findDeferredWait returns nil unless ctx is from DeferWaitForMembers.
-func findDeferredWait(ctx context.Context) *deferredWait {
-	deferred, _ := ctx.Value(deferredWaitKey{}).(*deferredWait)
-	return deferred
-}
-
-// deferredWait holds the last log entry for which Change has not waited.
-type deferredWait struct {
-	mu    sync.Mutex
-	index uint64
-}
-
-func (w *deferredWait) add(index uint64) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.index = max(w.index, index)
-}
-
-func (w *deferredWait) last() uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.index
-}
-
-// DeferWaitForMembers returns a context in which Change waits only for this node, and never reports everywhere. The caller
-// must call await before it responds, which waits for the other members once. It is for a job with several changes in a row.
-func (c *Catalog) DeferWaitForMembers(ctx context.Context) (_ context.Context, await func()) {
-	deferred := new(deferredWait)
-	await = func() {
-		if index := deferred.last(); index > 0 {
-			c.awaitAppliedByLiveMembers(ctx, index)
-		}
-	}
-	return context.WithValue(ctx, deferredWaitKey{}, deferred), await
+	return false, wrapWrite("change settings", c.writeInJob(ctx, job, cmd))
 }
 
 func toWireSettings(changes []Change) []*wire.Setting {

@@ -175,7 +175,7 @@ func (c *Catalog) commit(ctx context.Context, what string, cmd *wire.Command) er
 // writeAndAwaitMembers commits cmd and waits for all live members to apply it. It is for deletions
 // and settings, which must be in effect on every node when the client gets its response.
 func (c *Catalog) writeAndAwaitMembers(ctx context.Context, what string, cmd *wire.Command) (everywhere bool, err error) {
-	ctx = context.WithValue(ctx, deferredWaitKey{}, nil) // requestAnnouncement must not delay this commit
+	ctx = context.WithValue(ctx, jobKey{}, nil) // requestAnnouncement must not delay this commit
 	out, err := c.write(ctx, cmd)
 	if err != nil {
 		return false, wrapWrite(what, err)
@@ -186,16 +186,25 @@ func (c *Catalog) writeAndAwaitMembers(ctx context.Context, what string, cmd *wi
 // awaitAppliedByLiveMembers reports whether all other live members apply the entry at index within
 // propagationTimeout.
 func (c *Catalog) awaitAppliedByLiveMembers(ctx context.Context, index uint64) bool {
+	return c.awaitApplied(ctx, c.listOtherLiveMembers(), index)
+}
+
+func (c *Catalog) listOtherLiveMembers() []Member {
+	alive := c.cfg.Alive()
+	return slices.DeleteFunc(slices.Clone(c.state.Members()), func(m Member) bool {
+		return m.ID == c.cfg.ID || !slices.Contains(alive, m.ID)
+	})
+}
+
+// awaitApplied reports whether the members apply the entry at index within propagationTimeout.
+func (c *Catalog) awaitApplied(ctx context.Context, members []Member, index uint64) bool {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		return false
 	}
 	defer leave()
-	alive := c.cfg.Alive()
-	others := slices.DeleteFunc(slices.Clone(c.state.Members()), func(m Member) bool {
-		return m.ID == c.cfg.ID || !slices.Contains(alive, m.ID)
-	})
-	answers, _ := peer.Gather(ctx, others, nil, propagationTimeout, func(ctx context.Context, m Member) (bool, error) {
+
+	answers, _ := peer.Gather(ctx, members, nil, propagationTimeout, func(ctx context.Context, m Member) (bool, error) {
 		return c.HasApplied(ctx, m.ID, index), nil
 	})
 	return !slices.ContainsFunc(answers, func(a peer.Answer[Member, bool]) bool { return !a.Value })

@@ -12,8 +12,8 @@ import (
 )
 
 // TestAnImportPaysFewRoundTrips imports 40 images into three zones, and then a bundle that drops half of their tags.
-// A commit takes one round trip at the leader, and two at a follower. The first import takes 8 or 9 at the leader, and
-// 15 to 18 at a follower. One more for each image would add 40.
+// A commit takes one round trip at the leader, and two at a follower. The first import takes 7 or 8 at the leader, and
+// 13 to 16 at a follower. One more for each image would add 40.
 func TestAnImportPaysFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	for role, row := range map[string]struct {
@@ -76,9 +76,12 @@ func TestAnImportPaysFewRoundTrips(t *testing.T) {
 					if took > limit {
 						t.Errorf("the import has taken %.1f round trips, want at most %.0f", took, limit)
 					}
+
+					// No request reaches another zone sooner: it must connect first.
+					time.Sleep(3 * roundTrip / 2)
 					for i, n := range m.nodes {
-						if got, want := n.siteLedger.Revision(), to.siteLedger.Revision(); got != want {
-							t.Errorf("after the import, node %d has revision %d of the ledger, want %d", i, got, want)
+						if status, err := n.site.BundleStatus(ctx, true); err != nil || status.State != admin.EdgeComplete {
+							t.Errorf("after the import, node %d calls the site %q (%v), want it complete", i, status.State, err)
 						}
 					}
 					return result

@@ -159,7 +159,7 @@ func (p *pass) run(ctx context.Context) error {
 	p.finishUpdate(ctx)
 	p.noteIfStaged()
 	unlisted, removeErr := p.removeUnlistedTags(ctx)
-	if err := errors.Join(removeErr, p.recordInLedger(ctx, unlisted, removeErr == nil)); err != nil || p.isClockUnknown {
+	if err := errors.Join(removeErr, p.recordInLedger(metadata.WithOutcome(ctx), unlisted, removeErr == nil)); err != nil || p.isClockUnknown {
 		return err
 	}
 	if err := p.applier.deleteExpired(ctx, p.now()); err != nil {
