@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"net/http"
 	"sync/atomic"
@@ -142,14 +143,15 @@ func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 
 // ExpectBlobs says that a bulk job is about to call Put for blobs of these sizes, so that connections to other zones are
 // opened meanwhile.
-func (b *Blobs) ExpectBlobs(ctx context.Context, sizes []int64) {
-	tiny := 0
-	for _, size := range sizes {
-		if size <= download.TinyBlobSize {
-			tiny++
+func (b *Blobs) ExpectBlobs(ctx context.Context, sizes iter.Seq[int64]) {
+	b.peers.OpenSharedConnections(ctx, func() (tiny int) {
+		for size := range sizes {
+			if size <= download.TinyBlobSize {
+				tiny++
+			}
 		}
-	}
-	b.peers.OpenSharedConnections(ctx, tiny)
+		return tiny
+	})
 }
 
 // Renew marks d, which Put stored earlier, as used on this node and on its owners, and sends it to

@@ -63,15 +63,16 @@ func (c *Client) ChooseConnection(ctx context.Context, node string) (_ context.C
 	return peer.WithSharedConnection(ctx, number), release
 }
 
-// OpenSharedConnections prepares, in the background, for the copies of so many small blobs, if a job must wait for
-// them to reach another zone.
-func (c *Client) OpenSharedConnections(ctx context.Context, blobs int) {
+// OpenSharedConnections prepares, in the background, for the copies of a job's small blobs. It counts them only if the
+// job must wait for them to reach another zone.
+func (c *Client) OpenSharedConnections(ctx context.Context, countBlobs func() int) {
 	r := c.self.Members.Ring()
 	if r.WriteQuorum().Zones < 2 || !c.mayShareConnections() {
 		return
 	}
 
 	// With the default of three copies, at most two of each blob leave this zone.
+	blobs := countBlobs()
 	owners := c.listRemoteOwners(r)
 	perOwner := min(blobs, maxConnectionsPerOwner(owners))
 	connections := min(len(owners)*perOwner, 2*blobs, maxSharedConnections)

@@ -145,7 +145,7 @@ func TestConnectionsThatAreOpenedAhead(t *testing.T) {
 			}
 			client := newClient(t, members, serve, !row.hasOldMember)
 
-			client.OpenSharedConnections(t.Context(), row.blobs)
+			client.OpenSharedConnections(t.Context(), func() int { return row.blobs })
 			synctest.Wait()
 
 			last := 0

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"slices"
 	"strings"
@@ -58,7 +59,7 @@ func (b localBlobs) Put(ctx context.Context, d digest.Digest, size int64, r io.R
 }
 
 func (b localBlobs) Renew(ctx context.Context, d digest.Digest) error    { return b.store.Renew(ctx, d) }
-func (localBlobs) ExpectBlobs(context.Context, []int64)                  {}
+func (localBlobs) ExpectBlobs(context.Context, iter.Seq[int64])          {}
 func (b localBlobs) HasLiveCopy(_ context.Context, d digest.Digest) bool { return b.store.Has(d) }
 func (localBlobs) Adopt(context.Context, digest.Digest) error            { return nil }
 

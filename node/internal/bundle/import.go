@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -58,7 +59,7 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	if err != nil {
 		return result, err
 	}
-	b, err := s.readTrustedBundle(ctx, archive)
+	b, err := s.readTrustedBundle(ctx, archive, opts.DryRun)
 	if err != nil {
 		return result, err
 	}
@@ -98,8 +99,8 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	return run.describeResult(applied), nil
 }
 
-// readTrustedBundle reads the head of a bundle whose key the mesh trusts. Afterwards this node has caught up with the leader.
-func (s *Service) readTrustedBundle(ctx context.Context, archive format.Archive) (*format.Bundle, error) {
+// readTrustedBundle reads the head of a bundle whose key the mesh trusts. Afterwards this node is current enough for a plan.
+func (s *Service) readTrustedBundle(ctx context.Context, archive format.Archive, isDryRun bool) (*format.Bundle, error) {
 	b, err := format.Read(archive, func(key format.PublicKey) error {
 		_, err := s.readAllowedPatterns(key)
 		if err != nil { // the key may be newer than this replica
@@ -111,20 +112,46 @@ func (s *Service) readTrustedBundle(ctx context.Context, archive format.Archive)
 		return nil, err
 	}
 
-	// The handshakes with other zones overlap with the round trips of this check, and of the request that follows a dry run.
-	s.cfg.Blobs.ExpectBlobs(ctx, s.listSizesOfUnlinked(b.SuppliedBlobs()))
-	_, err = s.findAllowedPatterns(ctx, b.Key)
+	// The handshakes with other zones overlap with the round trip of this check.
+	s.cfg.Blobs.ExpectBlobs(ctx, s.sizesOfUnlinked(b.SuppliedBlobs()))
+	if err := s.catchUpForPlan(ctx, isDryRun); err != nil {
+		return nil, err
+	}
+
+	_, err = s.readAllowedPatterns(b.Key)
 	return b, err
 }
 
-// listSizesOfUnlinked returns the sizes of the blobs that no repository links, as far as this replica knows.
-func (s *Service) listSizesOfUnlinked(blobs []format.File) (sizes []int64) {
-	for _, blob := range blobs {
-		if repos, err := s.cfg.Catalog.Linking(blob.Digest, "", 1); err == nil && len(repos) == 0 {
-			sizes = append(sizes, blob.Size)
+// dryRunTTL is how long after the start of a dry run's Sync an import may plan without its own. A deletion or a change of
+// settings waits longer than that for this node, and the import catches up again before it changes an image or a tag.
+const dryRunTTL = time.Second
+
+// catchUpForPlan catches up with the leader, unless the dry run that precedes an import has just done so.
+func (s *Service) catchUpForPlan(ctx context.Context, isDryRun bool) error {
+	if last := s.lastDryRun.Load(); !isDryRun && last != nil && time.Since(*last) < dryRunTTL {
+		return nil
+	}
+
+	began := time.Now()
+	if err := s.cfg.Settings.Sync(ctx); err != nil {
+		return err
+	}
+	if isDryRun {
+		s.lastDryRun.Store(&began)
+	}
+	return nil
+}
+
+// sizesOfUnlinked yields the sizes of the blobs that no repository links, as far as this replica knows.
+func (s *Service) sizesOfUnlinked(blobs []format.File) iter.Seq[int64] {
+	return func(yield func(int64) bool) {
+		for _, blob := range blobs {
+			repos, err := s.cfg.Catalog.Linking(blob.Digest, "", 1)
+			if err == nil && len(repos) == 0 && !yield(blob.Size) {
+				return
+			}
 		}
 	}
-	return sizes
 }
 
 // prepare checks that the bundle may be imported, and plans it. It changes nothing.
@@ -162,7 +189,7 @@ func (r *importRun) checkRights(preview edge.ApplyResult) error {
 // list, it skips the manifests, because no list would ever delete them. It ends with a Sync or a commit, so the
 // node has caught up with the leader.
 func (r *importRun) storeContent(ctx context.Context, archive format.Archive, preview edge.ApplyResult) error {
-	if err := r.makeRoom(ctx, preview.IsOlder); err != nil {
+	if err := r.makeRoom(ctx, preview); err != nil {
 		return err
 	}
 

@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/edge"
 )
 
 // blobPlan compares the blobs of a bundle's images with those of the mesh.
@@ -142,14 +143,17 @@ func (r *importRun) lackingBytes(ctx context.Context) int64 {
 // makeRoom has old images deleted if the needed blobs do not fit. A bundle that certainly would not fit even
 // then is refused, and nothing is deleted for it. The new manifests are stored first, so that the layers that
 // they share with old images stay.
-func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
+func (r *importRun) makeRoom(ctx context.Context, preview edge.ApplyResult) error {
 	lacking := r.lackingBytes(ctx)
 	if lacking == 0 {
 		return nil
 	}
 	_, hasCache := r.cfg.Storage()
-	if _, hasOldImages := r.cfg.Applier.Listed(r.opts.Scope); hasOldImages && !isOlder {
-		if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
+	if _, hasOldImages := r.cfg.Applier.Listed(r.opts.Scope); hasOldImages && !preview.IsOlder {
+		if err := r.catchUpAndRecordImages(ctx, preview); err != nil {
+			return err
+		}
+		if err := r.checkRights(preview); err != nil {
 			return err
 		}
 		if err := cmp.Or(r.storeManifests(ctx), r.cfg.Catalog.Sync(ctx)); err != nil {

@@ -3,7 +3,9 @@ package bundle
 import (
 	"context"
 	"io"
+	"iter"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -44,7 +46,7 @@ type Catalog interface {
 type Blobs interface {
 	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
-	ExpectBlobs(ctx context.Context, sizes []int64)
+	ExpectBlobs(ctx context.Context, sizes iter.Seq[int64])
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Renew(ctx context.Context, d digest.Digest) error
 }
@@ -139,6 +141,8 @@ type Service struct {
 	// importing is held by the import that stores content. A second one would count the same free space,
 	// and could delete blobs that the first relies on.
 	importing chan struct{} // capacity 1
+
+	lastDryRun atomic.Pointer[time.Time] // see catchUpForPlan
 }
 
 // New returns a Service.
