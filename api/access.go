@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -42,7 +41,7 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
-	hasAuditedStart atomic.Bool // an import has entered the audit trail with its first change
+	hasAuditedStart bool // see withStartRecorder
 
 	refusesUnknownFields bool // see checkDeclaredInput
 

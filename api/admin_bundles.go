@@ -49,7 +49,8 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 	state.subject = "import"
 	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
 
-	ctx, awaitMembers := s.Catalog.DeferWaitForMembers(contextWithActor(r))
+	ctx := s.withStartRecorder(contextWithActor(r), r, "admin")
+	ctx, awaitMembers := s.Catalog.DeferWaitForMembers(ctx)
 	result, err := s.Admin.Bundles.Import(ctx, r.Body, state.accountName, opts)
 	awaitMembers()
 	if err != nil {

@@ -15,8 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-const importOperation = "importBundle"
-
 // These operations are not part of the admin API.
 const (
 	applyFileOperation = "applyFile"
@@ -138,7 +136,7 @@ func isExport(op openapi.Operation) bool {
 // isKeptWithoutDiff reports whether the audit trail has op although it changes no setting. It never has a GET.
 func isKeptWithoutDiff(op openapi.Operation) bool {
 	switch op.ID {
-	case "restoreBackup", importOperation, "collectGarbage", "confirmRetention", "removeMember", "drainMember", "cancelDrain":
+	case "restoreBackup", "importBundle", "collectGarbage", "confirmRetention", "removeMember", "drainMember", "cancelDrain":
 		return true
 	}
 	return op.IsDownload

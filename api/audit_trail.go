@@ -95,8 +95,7 @@ func (s *server) withAuditor(r *http.Request, routeName string) *http.Request {
 		return r
 	}
 	diff := new(committedDiff)
-	state := requestStateFrom(r)
-	state.diff = diff
+	requestStateFrom(r).diff = diff
 	return r.WithContext(metadata.WithAuditor(r.Context(), func(actor string, edits []metadata.Edit) (metadata.AuditEntry, func()) {
 		op := s.findOperation(r, routeName) // only now, because a form is named in the body
 		if isSSOLogin {
@@ -104,19 +103,13 @@ func (s *server) withAuditor(r *http.Request, routeName string) *http.Request {
 		} else if !op.IsManagement {
 			edits = nil
 		}
-		entry, onCommit := diff.describe(edits, func() trailEntry {
+		return diff.describe(edits, func() trailEntry {
 			e := s.newTrailEntry(r, op)
 			if isSSOLogin { // the request has no account until this commit
 				e.account = actor
 			}
 			return e
 		})
-
-		// An import writes its ledger before it deletes an image or moves a tag, so no crash can leave these unrecorded.
-		if onCommit == nil && op.ID == importOperation && !state.hasAuditedStart.Load() {
-			return s.newTrailEntry(r, op).encode(), func() { state.hasAuditedStart.Store(true) }
-		}
-		return entry, onCommit
 	}))
 }
 
@@ -146,29 +139,40 @@ func (s *server) reduceToSSORights(edits []metadata.Edit) (reduced []metadata.Ed
 }
 
 // appendToAuditTrail records an operation of isKeptWithoutDiff that was answered with status. It runs before the response
-// ends, and also if the client has left, because that client may have most of a backup. An import whose start is recorded
-// gets a second entry only if it has failed.
+// ends, and also if the client has left, because that client may have most of a backup.
 func (s *server) appendToAuditTrail(r *http.Request, routeName string, status int, failure error) {
 	state := requestStateFrom(r)
-	needsEntry := status/100 == 2
-	if state.hasAuditedStart.Load() {
-		needsEntry = failure != nil
+	hasSucceeded := status/100 == 2
+	switch {
+	case state.hasAuditedStart && !hasSucceeded:
+		s.appendOperation(r, routeName, "it did not finish")
+	case state.hasAuditedStart, state.diff == nil, !hasSucceeded:
+	case failure != nil:
+		s.appendOperation(r, routeName, "the response was interrupted")
+	default:
+		s.appendOperation(r, routeName, "")
 	}
-	if state.diff == nil || !needsEntry {
-		return
-	}
+}
 
+// withStartRecorder returns a context for an operation that calls oci.RecordStart. The operation gets a second entry only
+// if it then fails.
+func (s *server) withStartRecorder(ctx context.Context, r *http.Request, routeName string) context.Context {
+	return oci.WithStartRecorder(ctx, func() {
+		requestStateFrom(r).hasAuditedStart = true
+		s.appendOperation(r, routeName, "")
+	})
+}
+
+// appendOperation commits an entry without a diff, if the trail keeps the operation of r. failure is "" for a success.
+func (s *server) appendOperation(r *http.Request, routeName, failure string) {
 	op := s.findOperation(r, routeName)
 	if !isKeptWithoutDiff(op) || oci.IsDryRun(r.Context()) {
 		return
 	}
+
 	e := s.newTrailEntry(r, op)
 	e.byAdmin = true // only they get here, and a restore may have replaced the account
-	if state.hasAuditedStart.Load() {
-		e.details.Error = "the import did not finish"
-	} else if failure != nil {
-		e.details.Error = "the response was interrupted"
-	}
+	e.details.Error = failure
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), auditAppendTimeout)
 	defer cancel()
 	if err := s.Catalog.AppendAuditEntry(ctx, e.encode()); err != nil {

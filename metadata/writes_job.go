@@ -39,7 +39,7 @@ func (c *Catalog) DeferWaitForMembers(ctx context.Context) (_ context.Context, a
 }
 
 // WithOutcome marks the change with which a job records its outcome, which other members only show. The job does not wait
-// until other zones have applied it, because its announcement sets out for them before the response does.
+// until other zones have applied it. That takes about as long as a client needs to connect to them.
 func WithOutcome(ctx context.Context) context.Context {
 	return context.WithValue(ctx, outcomeKey{}, true)
 }

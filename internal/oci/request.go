@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 )
 
 type requestIDKey struct{}
@@ -31,6 +32,30 @@ func WithDryRun(ctx context.Context, isDryRun bool) context.Context {
 func IsDryRun(ctx context.Context) bool {
 	isDryRun, _ := ctx.Value(dryRunKey{}).(bool)
 	return isDryRun
+}
+
+type startRecorderKey struct{}
+
+// WithStartRecorder returns a context in which RecordStart calls record, once.
+func WithStartRecorder(ctx context.Context, record func()) context.Context {
+	// Unlike a wait for sync.Once, one for a channel lets the simulated clock of tests advance.
+	var hasBegun atomic.Bool
+	done := make(chan struct{})
+	return context.WithValue(ctx, startRecorderKey{}, func() {
+		if !hasBegun.Swap(true) {
+			record()
+			close(done)
+		}
+		<-done
+	})
+}
+
+// RecordStart enters a long request into the audit trail before its changes, so that no crash can leave them unrecorded.
+// Each call waits until that is done. All calls must have returned when the request ends.
+func RecordStart(ctx context.Context) {
+	if record, hasRecorder := ctx.Value(startRecorderKey{}).(func()); hasRecorder {
+		record()
+	}
 }
 
 // PassedHeader is sent to an upstream. It lists the meshes that the request has passed through, in

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -122,8 +123,8 @@ func (s *Service) readTrustedBundle(ctx context.Context, archive format.Archive,
 	return b, err
 }
 
-// dryRunTTL is how long after the start of a dry run's Sync an import may plan without its own. A deletion or a change of
-// settings waits longer than that for this node, and the import catches up again before it changes an image or a tag.
+// dryRunTTL is how long after the start of a dry run's Sync an import may plan without its own. A change that the plan
+// misses can only make it store too few or needless blobs: the import catches up before it changes an image or a tag.
 const dryRunTTL = time.Second
 
 // catchUpForPlan catches up with the leader, unless the dry run that precedes an import has just done so.
@@ -195,6 +196,12 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, pr
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
+	// The entry of the audit trail is committed while the first blobs are copied.
+	var auditing sync.WaitGroup
+	defer auditing.Wait()
+	auditing.Go(func() { oci.RecordStart(ctx) })
+
 	blobs := r.newBlobImport(ctx, cancel)
 	err := blobs.read(ctx, archive)
 	if err == nil { // the last blobs are copied meanwhile
@@ -215,7 +222,7 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, pr
 }
 
 // catchUpAndRecordImages enters r.images into the ledger, unless the key has lost its rights while the archive was read.
-// It also catches up with the leader, for the check of those rights that precedes the manifests.
+// It also catches up with the leader, for the check of those rights that precedes the manifests, and waits for the audit trail.
 func (r *importRun) catchUpAndRecordImages(ctx context.Context, preview edge.ApplyResult) error {
 	if err := r.checkRights(preview); err != nil {
 		return err
@@ -226,6 +233,7 @@ func (r *importRun) catchUpAndRecordImages(ctx context.Context, preview edge.App
 	if !preview.IsOlder {
 		steps.Go(func() error { return r.cfg.Applier.RecordImport(ctx, r.images) })
 	}
+	oci.RecordStart(ctx)
 	return steps.Wait()
 }
 

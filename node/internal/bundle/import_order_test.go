@@ -51,6 +51,49 @@ func TestAnImageEntersTheLedgerBeforeItsManifestIsStored(t *testing.T) {
 	}
 }
 
+func TestAnImportRecordsItsStartBeforeItMovesATag(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		image := centre.push("app", "image")
+		centre.setList(entry("app:v1", image))
+		archive := centre.export(nil)
+		site.importArchive(archive, plainly)
+		_, err := site.catalog.DeleteTag(t.Context(), "app", "v1")
+		site.must(err)
+
+		for name, row := range map[string]struct {
+			archive    []byte
+			opts       admin.ImportOptions
+			wantStarts int
+		}{
+			"a dry run":           {archive, admin.ImportOptions{DryRun: true}, 0},
+			"no bundle":           {[]byte("text"), plainly, 0},
+			"a truncated archive": {archive[:len(archive)-1024], plainly, 1},
+		} {
+			starts := 0
+			ctx := oci.WithStartRecorder(t.Context(), func() { starts++ })
+			if _, err := site.Import(ctx, bytes.NewReader(row.archive), "", row.opts); starts != row.wantStarts {
+				t.Errorf("%s: the import returns %v after %d recorded starts, want %d", name, err, starts, row.wantStarts)
+			}
+		}
+
+		t.Log("the same bundle again stores nothing, but sets the tag")
+		isRecorded := false
+		ctx := oci.WithStartRecorder(t.Context(), func() {
+			time.Sleep(time.Second)
+			tag, err := site.catalog.TagHere("app", "v1")
+			isRecorded = err == nil && tag.Digest == ""
+		})
+		_, err = site.Import(ctx, bytes.NewReader(archive), "", plainly)
+		site.must(err)
+		site.expectTag("app:v1", image)
+		if !isRecorded {
+			t.Error("the tag was set before the start was recorded")
+		}
+	})
+}
+
 // syncCounter counts the round trips to the leader before an import plans.
 type syncCounter struct {
 	settings.Store

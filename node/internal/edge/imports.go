@@ -7,8 +7,8 @@ import (
 )
 
 // RecordImport enters images as dropped, unless a tag has or awaits them. An import calls it before it
-// stores their manifests, so that pruning finds them if their list is never applied. The node must have
-// caught up with the leader during the import.
+// stores their manifests, so that pruning finds them if their list is never applied. It reads only the ledger,
+// so it needs no Sync: on a stale replica, its write conflicts and is repeated.
 func (a *Applier) RecordImport(ctx context.Context, images []sitelist.Image) error {
 	return a.cfg.Ledger.updateCaughtUp(ctx, func(l *ledger) error {
 		for _, image := range images {
