@@ -13,6 +13,10 @@ func (s *State) LinkKind(repo string, d digest.Digest) (kind LinkKind, err error
 		return kind, err
 	}
 	defer s.mu.RUnlock()
+	if cached, isCached, _ := s.readCache.get(repo, string(d)); isCached {
+		return cached.link.kind, nil
+	}
+
 	_, err = get(db, key, func(v []byte) error {
 		l, err := decodeLink(v)
 		kind = l.kind
