@@ -185,14 +185,14 @@ case_privacy() {
 }
 
 # count_site_transfers: how many manifests and blobs the sites have asked the centre for.
-count_site_transfers() { cat "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep -c /v2/; }
+list_site_transfers() { sort "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep /v2/; }
 
 # is_pulled REPOSITORY true|false: whether retention knows of a pull.
 is_pulled() { flotilla tags "$1" --json | jq -e "[.tags[] | has(\"lastPull\")] == [$2]"; }
 
 case_overlap() {
-  local other transfers
-  transfers=$(count_site_transfers)
+  local other
+  list_site_transfers >transfers
   write_database '9 hours'
   scan '.failed == 0' --server "https://${public[2]}" --insecure-tls &
   other=$!
@@ -203,7 +203,7 @@ case_overlap() {
   walk "${public[1]}" base/debian v1
   await 90 is_pulled base/debian true
   is_pulled base/alpine false
-  equal "$(count_site_transfers)" "$transfers"
+  list_site_transfers | diff transfers -
   equal "$(ls -A "$TMPDIR")" ''
   summarize "two runs at once leave one result, no temporary file, no counted pull and no transfer to a site"
 }
