@@ -31,6 +31,8 @@ const (
 	// minRelayedSize is the size from which an unstaged blob leaves this node only once for its zone. For smaller blobs,
 	// parallel copies cost less than the wait for a silent receiver.
 	minRelayedSize = 128 << 10
+	// maxStarvedAttempts is how often a copy of a bulk job may be slow to fail, and still count as new.
+	maxStarvedAttempts = 4
 )
 
 // replicate sends the blob d to its homes among the live nodes. It returns when the
@@ -45,12 +47,15 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stagedUpload) error {
 	defer b.reconciler.NotePush(d) // the push will reference the blob next
 	began := time.Now()
+	starvedAttempts := 0
 	pauses := backoff.Exponential{First: b.self.Timeouts.Pause, Max: 8 * b.self.Timeouts.Pause}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		r := b.self.Members.Ring()
 		if len(r.Nodes()) == 0 {
 			return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 		}
+
+		attemptBegan := time.Now()
 		c := b.newConfirmation(r, d, repo, staged)
 		err := c.startAndWait(ctx)
 		if oci.IsOutOfRoom(err) {
@@ -61,6 +66,14 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
+		}
+
+		// On a very thin link, the first copies of a job all starve each other, and some fail already in their handshakes.
+		// The link's queue then admits fewer.
+		isStarved := bulk.IsInGroup(ctx) && time.Since(attemptBegan) >= b.self.Timeouts.Stall/2
+		if isStarved && starvedAttempts < maxStarvedAttempts {
+			starvedAttempts++
+			began = time.Now()
 		}
 		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || !b.mayRetry(ctx, began) {
 			b.self.Stats.Update(func(s *Stats) { s.PlaceShort++ })

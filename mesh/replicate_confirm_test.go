@@ -82,6 +82,7 @@ func TestOnlyAJobIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
 	patience := mesh.Patience{Stall: 10 * time.Second, Durable: time.Minute}
 	for name, row := range map[string]struct {
 		failsFor, othersArriveFor time.Duration
+		failsAfter                time.Duration // in each attempt
 		isPush, wantConfirmed     bool
 	}{
 		"a short break":              {failsFor: 8 * time.Second, wantConfirmed: true},
@@ -89,6 +90,9 @@ func TestOnlyAJobIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
 		"a congested link":           {failsFor: 50 * time.Second, othersArriveFor: 45 * time.Second, wantConfirmed: true},
 		"a push on that link":        {failsFor: 50 * time.Second, othersArriveFor: 45 * time.Second, isPush: true},
 		"a link that breaks later":   {failsFor: 50 * time.Second, othersArriveFor: 30 * time.Second},
+		"starved copies":             {failsFor: 35 * time.Second, failsAfter: 11 * time.Second, wantConfirmed: true},
+		"a starved push":             {failsFor: 35 * time.Second, failsAfter: 11 * time.Second, isPush: true},
+		"copies that always starve":  {failsFor: 100 * time.Second, failsAfter: 11 * time.Second},
 		"a copy that never succeeds": {failsFor: 70 * time.Second, othersArriveFor: 70 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -99,6 +103,7 @@ func TestOnlyAJobIsRetriedLongerWhileOtherCopiesCrossTheLink(t *testing.T) {
 				began := time.Now()
 				c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 					if strings.HasSuffix(r.URL.Path, digest.FromBytes(content).String()) && time.Since(began) < row.failsFor {
+						time.Sleep(row.failsAfter)
 						w.WriteHeader(http.StatusServiceUnavailable)
 						return
 					}
