@@ -185,7 +185,8 @@ case_privacy() {
 }
 
 # count_site_transfers: how many manifests and blobs the sites have asked the centre for.
-list_site_transfers() { sort "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep /v2/; }
+# list_site_transfers leaves out the requests for /v2/ itself, with which a site measures how far its centre is.
+list_site_transfers() { sort "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep -E 'path=/v2/\S'; }
 
 # is_pulled REPOSITORY true|false: whether retention knows of a pull.
 is_pulled() { flotilla tags "$1" --json | jq -e "[.tags[] | has(\"lastPull\")] == [$2]"; }
