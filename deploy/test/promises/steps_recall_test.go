@@ -49,9 +49,22 @@ func (w *world) blockImage(ctx context.Context, s step) error {
 
 // expectRecalled waits until the shop serves the step's image under its tag. Unlike the checks of its list, it ends no hold.
 func (w *world) expectRecalled(ctx context.Context, s step) error {
-	if err := awaitRecall(ctx, func() error { return w.shop.registry.pull(ctx, s.target()) }); err != nil {
+	err := awaitRecall(ctx, func() error {
+		if err := w.shop.registry.pull(ctx, s.target()); err != nil {
+			return err
+		}
+
+		// A shop that lacks the tag passes the pull on to its centre.
+		stored, err := w.shop.admin.Outline(ctx, s.repo, s.tag)
+		if err == nil && stored.Digest != s.target().digest {
+			return fmt.Errorf("the shop has stored %s for %s", stored.Digest, s.target())
+		}
+		return err
+	})
+	if err != nil {
 		return err
 	}
+
 	s.at = "shop"
 	return w.expectImage(ctx, s)
 }
