@@ -184,8 +184,7 @@ case_privacy() {
   summarize "the guide's rules close the result; no scanner gets the mesh's secret or an administrator's password"
 }
 
-# count_site_transfers: how many manifests and blobs the sites have asked the centre for.
-# list_site_transfers leaves out the requests for /v2/ itself, with which a site measures how far its centre is.
+# list_site_transfers: the sites' requests for manifests and blobs. One for /v2/ itself only measures how far the centre is.
 list_site_transfers() { sort "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep -E 'path=/v2/\S'; }
 
 # is_pulled REPOSITORY true|false: whether retention knows of a pull.
