@@ -151,7 +151,12 @@ func (e farEnd) request(by requester, repo string, img image) (await func()) {
 	case bySync:
 		e.sync(0, admin.Sync{Repo: repo, Tags: []string{"v1"}})
 		return func() {
-			if status := e.synced(0, repo); status.State != admin.SyncCurrent {
+			status := e.synced(0, repo)
+
+			// A sync that gets the layer before the list has set the tag must leave that to the list.
+			leftTagToList := e.nodes[0].siteLedger.HasTag(repo, "v1") &&
+				len(status.Failures) == 1 && strings.Contains(status.Failures[0].Why, "only its centre can set it")
+			if status.State != admin.SyncCurrent && !leftTagToList {
 				e.t.Errorf("the sync ends as %+v", status)
 			}
 		}
