@@ -175,6 +175,30 @@ run_load() {
   esac
 }
 
+declare -A took_for_one=() # by job, with one image
+
+# time_bare_copy MS: sets bare_extra to how much longer a bare client needs for the set "small" than for one image.
+time_bare_copy() {
+  local job="bare copy of $images images, $1 ms" clients
+  for clients in 32 128; do
+    start_link "$1"
+    time_floor "$job" -once -parallel 4 -clients "$clients"
+  done
+
+  ((images > 1)) || took_for_one[bare]=${floor_took[$job]}
+  bare_extra=$(awk -v all="${floor_took[$job]}" -v one="${took_for_one[bare]:-0}" 'BEGIN { print all - one }')
+}
+
+# add_load_floor LOAD: its floor is its own time for one image, which is all handshakes and commits, plus bare_extra.
+add_load_floor() {
+  local floor
+  ((images > 1)) || took_for_one[$build $1]=$took
+  [[ $images != 1 && -n ${took_for_one[$build $1]:-} ]] || return 0
+
+  floor=$(awk -v one="${took_for_one[$build $1]}" -v extra="$bare_extra" 'BEGIN { print one + extra }')
+  add_ratio "$took" "$floor" 'times the floor'
+}
+
 # time_loads MS PEER-JOB
 time_loads() {
   local load goal
@@ -187,6 +211,7 @@ time_loads() {
     goal=2
     [[ $load != *--unsigned ]] || goal=1
     add_speedup "$2" "$goal"
+    add_load_floor "$load"
     print_row "$load${2#push}"
   done
 }
@@ -205,11 +230,12 @@ time_pushes() {
 
 # One image shows the round trips that every restore and import needs.
 part_restore() {
-  local rtt=${TRANSFER_RTT:-200} images job
+  local rtt=${TRANSFER_RTT:-200} images job bare_extra
   for images in ${TRANSFER_IMAGES:-1 40 400}; do
     job="push of $images images, three zones, $rtt ms"
     forget_images
     make_images small "$images"
+    time_bare_copy "$rtt"
     ((images == 1)) || time_pushes "$rtt" "$job"
     for_builds time_loads "$rtt" "$job"
   done
