@@ -69,7 +69,7 @@ check_layer() {
 
 check_mesh() {
   local builder direction
-  GOTOOLCHAIN=$next_go go_build "$root" -o "$work/flotilla.next" ./cmd/flotilla
+  GOTOOLCHAIN=$next_go go_build "$root" -tags "$next_go_tags" -o "$work/flotilla.next" ./cmd/flotilla
   go_build "$root" -o "$work/packer.this" ./deploy/test/packer
   "$flotilla" version && "$work/flotilla.next" version
   start_zones "$work/flotilla.next"
