@@ -135,7 +135,8 @@ func TestImagesCompleteInTurnOnAThinLink(t *testing.T) {
 func TestSiteStopsAskingForDeltasThatDoNotPay(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		const images = 100
+		// The requests that are under way when the site gives up still ask. Those may be 128, depending on the CPU.
+		const images = 300
 		s := newFillingShop(t, 1000, 100*time.Millisecond)
 		s.publishMany("pos/fill", images, func() image { return newRandomVersions(1, 17_000)[0] })
 
