@@ -387,7 +387,9 @@ func TestADeltaThatSavesLittleIsNamed(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		var versions []image
 		random := make([]byte, 1<<19)
-		for _, changed := range []int{len(random), len(random) * 83 / 100} {
+
+		// The delta saves about 18 %, and rarely four points more. From 25 % on, a layer is not named.
+		for _, changed := range []int{len(random), len(random) * 89 / 100} {
 			rand.Read(random[len(random)-changed:])
 			var layer bytes.Buffer
 			z := gzip.NewWriter(&layer)
