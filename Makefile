@@ -92,7 +92,7 @@ test-race: ## run every test with the race detector, on sockets and the wall clo
 	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/code/unit.sh
 
 test-next-go: ## run every test with the next version of Go, which deploy/test/versions.env names
-	@source deploy/test/versions.env && GOTOOLCHAIN=$$next_go GOFLAGS="$(GOFLAGS) -tags=$$next_go_tags" \
+	@source deploy/test/versions.env && GOTOOLCHAIN=$$next_go GOFLAGS="$(USER_GOFLAGS) -tags=$$next_go_tags" \
 		GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 next-go: ## send layers that the next Go has compressed as deltas, and run one mesh with nodes of both versions (NEXT_GO_CASES)
