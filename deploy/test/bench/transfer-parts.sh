@@ -175,28 +175,30 @@ run_load() {
   esac
 }
 
-declare -A took_for_one=() # by job, with one image
+declare -A took_for_one=() # by build and load, with one image
 
-# time_bare_copy MS: sets bare_extra to how much longer a bare client needs for the set "small" than for one image.
+# name_bare_copy IMAGES MS
+name_bare_copy() { say "bare copy of $1 images, $2 ms"; }
+
+# time_bare_copy MS
 time_bare_copy() {
-  local job="bare copy of $images images, $1 ms" clients
+  local clients
   for clients in 32 128; do
     start_link "$1"
-    time_floor "$job" -once -parallel 4 -clients "$clients"
+    time_floor "$(name_bare_copy "$images" "$1")" -once -parallel 4 -clients "$clients"
   done
-
-  ((images > 1)) || took_for_one[bare]=${floor_took[$job]}
-  bare_extra=$(awk -v all="${floor_took[$job]}" -v one="${took_for_one[bare]:-0}" 'BEGIN { print all - one }')
 }
 
-# add_load_floor LOAD: its floor is its own time for one image, which is all handshakes and commits, plus bare_extra.
+# add_load_floor MS LOAD: the floor is the load's own time for one image, which is all handshakes and commits, plus what a
+# bare client needs for the other images.
 add_load_floor() {
-  local floor
-  ((images > 1)) || took_for_one[$build $1]=$took
-  [[ $images != 1 && -n ${took_for_one[$build $1]:-} ]] || return 0
+  local one=${took_for_one[$build $2]:-} bare_all bare_one
+  ((images > 1)) || took_for_one[$build $2]=$took
+  [[ -n $one ]] || return 0
 
-  floor=$(awk -v one="${took_for_one[$build $1]}" -v extra="$bare_extra" 'BEGIN { print one + extra }')
-  add_ratio "$took" "$floor" 'times the floor'
+  bare_all=${floor_took[$(name_bare_copy "$images" "$1")]}
+  bare_one=${floor_took[$(name_bare_copy 1 "$1")]}
+  add_ratio "$took" "$(awk "BEGIN { print $one + $bare_all - $bare_one }")" 'times the floor'
 }
 
 # time_loads MS PEER-JOB
@@ -211,7 +213,7 @@ time_loads() {
     goal=2
     [[ $load != *--unsigned ]] || goal=1
     add_speedup "$2" "$goal"
-    add_load_floor "$load"
+    add_load_floor "$1" "$load"
     print_row "$load${2#push}"
   done
 }
@@ -230,7 +232,7 @@ time_pushes() {
 
 # One image shows the round trips that every restore and import needs.
 part_restore() {
-  local rtt=${TRANSFER_RTT:-200} images job bare_extra
+  local rtt=${TRANSFER_RTT:-200} images job
   for images in ${TRANSFER_IMAGES:-1 40 400}; do
     job="push of $images images, three zones, $rtt ms"
     forget_images
