@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +58,13 @@ func listTrustedPaths(chain []*x509.Certificate, roots *x509.CertPool) (paths []
 
 	for _, at := range times {
 		options.CurrentTime = at
-		found, _ := chain[0].Verify(options)
+		found, err := chain[0].Verify(options)
+
+		// A root can begin and end between all these times. A pool does not list its roots, but the error names this one.
+		if invalid, isNamed := errors.AsType[x509.CertificateInvalidError](err); isNamed && invalid.Reason == x509.Expired {
+			options.CurrentTime = invalid.Cert.NotAfter
+			found, _ = chain[0].Verify(options)
+		}
 		paths = append(paths, found...)
 	}
 	return paths

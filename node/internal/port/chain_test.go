@@ -10,15 +10,20 @@ import (
 	"time"
 )
 
-// signAuthority returns a certificate that ends after so many hours. Each key follows from a name.
+// signAuthority returns a certificate that began a year ago, and ends after so many hours. Each key follows from a name.
 func signAuthority(t *testing.T, subject, issuer, issuerKey string, hours time.Duration) *x509.Certificate {
+	return signForPeriod(t, subject, issuer, issuerKey, -365*24, hours)
+}
+
+// signForPeriod is signAuthority for a certificate that is valid between two hours, which count from now.
+func signForPeriod(t *testing.T, subject, issuer, issuerKey string, from, until time.Duration) *x509.Certificate {
 	deriveKey := func(name string) ed25519.PrivateKey {
 		seed := sha256.Sum256([]byte(name))
 		return ed25519.NewKeyFromSeed(seed[:])
 	}
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: subject}, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: time.Now().AddDate(-1, 0, 0), NotAfter: time.Now().Add(hours * time.Hour),
+		NotBefore: time.Now().Add(from * time.Hour), NotAfter: time.Now().Add(until * time.Hour),
 	}
 	parent := &x509.Certificate{Subject: pkix.Name{CommonName: issuer}}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, deriveKey(subject).Public(), deriveKey(issuerKey))
@@ -41,6 +46,7 @@ func TestEndOfAChain(t *testing.T) {
 	root := sign("root", "root", 300)
 	expiredIssuer := sign("issuer", "root", -1)
 	expiredRoot := sign("root", "root", -1)
+	briefRoot := signForPeriod(t, "root", "root", "root", -5, -1)
 	endingRoot := sign("root", "root", 50)
 	crossSigned := sign("root", "old", -1)
 	selfSignedIssuer := sign("issuer", "issuer", -1)
@@ -58,6 +64,8 @@ func TestEndOfAChain(t *testing.T) {
 		"the issuer":                       {list{leaf, expiredIssuer}, list{root}, expiredIssuer, true},
 		"the issuer, without roots":        {list{leaf, expiredIssuer}, nil, expiredIssuer, true},
 		"the root":                         {list{leaf, issuer}, list{expiredRoot}, expiredRoot, true},
+		"a root younger than the chain":    {list{leaf, issuer}, list{briefRoot}, briefRoot, true},
+		"which was renewed":                {list{leaf, issuer}, list{briefRoot, root}, leaf, true},
 		"a renewed root":                   {list{leaf, issuer, expiredRoot}, list{expiredRoot, root}, leaf, true},
 		"a root that is renewed early":     {list{leaf, issuer}, list{endingRoot, root}, leaf, true},
 		"and listed first":                 {list{leaf, issuer}, list{root, endingRoot}, leaf, true},
