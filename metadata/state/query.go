@@ -32,7 +32,8 @@ const (
 	maxPageBytes = 3 << 20
 )
 
-// Manifest returns a manifest by digest. A manifest whose body is lost is reported as not found.
+// Manifest returns a manifest by digest. A manifest whose body is lost is reported as not found. The caller must not
+// modify the body.
 func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err error) {
 	key, ok := repoDigestKey(repo, kindManifest, d)
 	if !ok {
@@ -43,6 +44,13 @@ func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err
 		return m, false, err
 	}
 	defer s.mu.RUnlock()
+
+	entry := manifestEntryPrefix + string(d)
+	cached, ok, generation := s.readCache.get(repo, entry)
+	if ok {
+		return *cached.manifest, true, nil
+	}
+
 	lost := false
 	ok, err = get(db, key, func(v []byte) error {
 		r, err := decodeManifest(v)
@@ -61,6 +69,9 @@ func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err
 	}
 	if lost {
 		return Manifest{}, false, nil
+	}
+	if m.Body != nil {
+		s.readCache.put(repo, entry, cachedRead{manifest: new(m)}, generation)
 	}
 	return m, ok, nil
 }

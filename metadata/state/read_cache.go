@@ -13,7 +13,7 @@ const (
 	readCacheOverhead = 512     // estimated bytes per entry, in addition to the body
 )
 
-// readCache caches manifests by tag, and links to blobs that are not lost, because most requests are
+// readCache caches manifests, and links to blobs that are not lost, because most requests are
 // for a few images. It never disagrees with the database: entries are invalidated before a write
 // becomes visible, and a read that overlapped a write is not cached.
 //
@@ -31,7 +31,10 @@ type readCache struct {
 // repoExistsEntry takes the place of a tag or digest in the empty entry which says that a repository exists.
 const repoExistsEntry = ""
 
-// cachedRead holds the manifest of a tag, or the link of a digest.
+// manifestEntryPrefix precedes the digest of a manifest, because a repository may also link a blob with that digest.
+const manifestEntryPrefix = "@"
+
+// cachedRead holds a manifest, or the link to a blob.
 type cachedRead struct {
 	manifest *Manifest // nil for a link
 	link     linkRecord

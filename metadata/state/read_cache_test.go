@@ -135,3 +135,33 @@ func TestCachedRepositoryFollowsWrites(t *testing.T) {
 		}
 	}
 }
+
+// TestCachedManifestFollowsWrites has a blob with the digest of the manifest, because one cache holds both.
+func TestCachedManifestFollowsWrites(t *testing.T) {
+	r, d := newReplica(t), digest.Digest(sha("image"))
+	for i, step := range []struct {
+		op     any
+		exists bool
+	}{
+		{pushed("a", "image"), false},
+		{imageOf("b", "image", nil), false},
+		{imageOf("a", "image", nil), true},
+		{&wire.Unmanifest{Repo: "a", Digest: sha("image")}, false},
+		{imageOf("a", "image", nil), true},
+	} {
+		r.must(command(i, step.op))
+		for range 2 {
+			if _, ok, err := r.Blob("a", d); !ok || err != nil {
+				t.Fatalf("step %d: found the blob: %v, error %v; want it", i, ok, err)
+			}
+
+			m, ok, err := r.Manifest("a", d)
+			if ok != step.exists || err != nil || (ok && string(m.Body) != "image") {
+				t.Fatalf("step %d: found %v with the body %q, error %v; want %v", i, ok, m.Body, err, step.exists)
+			}
+		}
+		if _, isCached, _ := r.readCache.get("a", manifestEntryPrefix+string(d)); isCached != step.exists {
+			t.Fatalf("step %d: cached %v, want %v", i, isCached, step.exists)
+		}
+	}
+}
