@@ -46,7 +46,7 @@ type descriptor struct {
 }
 
 func (m *manifest) isIndex() bool {
-	return m.mediaType == oci.TypeIndex || m.mediaType == oci.TypeDockerList
+	return oci.IsIndexType(m.mediaType)
 }
 
 // blobs returns the config and layers of an image, or the entries of an index that are no manifests.

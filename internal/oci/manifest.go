@@ -24,6 +24,9 @@ const (
 	TypeDockerList  = "application/vnd.docker.distribution.manifest.list.v2+json"
 )
 
+// IsIndexType reports whether mediaType is that of an index, in the format of OCI or Docker.
+func IsIndexType(mediaType string) bool { return mediaType == TypeIndex || mediaType == TypeDockerList }
+
 // IsImageConfigType reports whether mediaType is that of a container image's config, in the format of OCI or Docker.
 func IsImageConfigType(mediaType string) bool {
 	return mediaType == v1.MediaTypeImageConfig || mediaType == "application/vnd.docker.container.image.v1+json"

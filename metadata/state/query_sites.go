@@ -281,7 +281,7 @@ func decodeOptionalParts(d digest.Digest, record []byte) (entries, foreign []dig
 	m, err := decodeManifest(record)
 	switch {
 	case err != nil:
-	case m.mediaType == oci.TypeIndex || m.mediaType == oci.TypeDockerList:
+	case oci.IsIndexType(m.mediaType):
 		var refs manifestRefs
 		refs, err = decodeManifestRefs(m.refs)
 		for _, ref := range refs.refs {

@@ -106,7 +106,7 @@ func (s Set) listDirectUsers(view *metadata.TagView) (users []oci.ImageID, _ err
 				return true, nil
 			}
 			stored, err := view.StoredBody(repo, user)
-			if user == d || stored.MediaType == oci.TypeIndex || stored.MediaType == oci.TypeDockerList {
+			if user == d || oci.IsIndexType(stored.MediaType) {
 				users = append(users, oci.ImageID{Repository: repo, Digest: user})
 			}
 			return true, err

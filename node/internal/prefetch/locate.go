@@ -277,7 +277,7 @@ func (l *partList) placedDigests() (digests []digest.Digest) {
 
 // manifestKind returns the Kind of an ImagePart for a manifest's media type.
 func manifestKind(mediaType string) string {
-	if mediaType == oci.TypeIndex || mediaType == oci.TypeDockerList {
+	if oci.IsIndexType(mediaType) {
 		return "index"
 	}
 	return "manifest"
