@@ -27,6 +27,7 @@ type syncCopier struct {
 
 	queue     *tagQueue
 	longLists chan struct{} // a semaphore for the repositories with more than maxShortList tags
+	tagCopies chan func()   // to the workers; see startWorkers
 }
 
 // These limits bound the tag lists that a run holds.
@@ -70,6 +71,9 @@ func (r *syncCopier) Copy(ctx context.Context) error {
 	}
 	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Repositories = len(names) })
 
+	stopWorkers := r.startWorkers()
+	defer stopWorkers()
+
 	var copies errgroup.Group
 	copies.SetLimit(maxRepositoryCopies)
 	unlisted := make([]atomic.Bool, len(names))
@@ -92,6 +96,26 @@ func (r *syncCopier) Copy(ctx context.Context) error {
 	}
 	_ = copies.Wait() // the failures are in the status
 	return context.Cause(ctx)
+}
+
+// startWorkers starts the goroutines that copy tags, one for each slot. With a goroutine for each tag, a run that finds
+// nothing new would spend a tenth of its CPU time on growing their stacks.
+func (r *syncCopier) startWorkers() (stop func()) {
+	r.tagCopies = make(chan func())
+
+	var workers sync.WaitGroup
+	for range maxTagCopies {
+		workers.Go(func() {
+			for copyTag := range r.tagCopies {
+				copyTag()
+			}
+		})
+	}
+
+	return func() {
+		close(r.tagCopies)
+		workers.Wait()
+	}
 }
 
 // countInARow returns how many adjacent repositories, among them the one at i, the upstream has failed to list. It goes by
@@ -266,10 +290,13 @@ func (r *syncCopier) startTagCopies(ctx context.Context, c *repoCopier, all []st
 		if err != nil {
 			break
 		}
-		copies.Go(func() {
+
+		copies.Add(1)
+		r.tagCopies <- func() {
+			defer copies.Done()
 			defer release()
 			r.copyAndCountTag(ctx, c, tag)
-		})
+		}
 	}
 	return len(tags)
 }

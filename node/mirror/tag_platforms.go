@@ -84,7 +84,7 @@ func (m *Mirror) readConfigPlatform(ctx context.Context, config v1.Descriptor) *
 // upstream may lack some images of that index, but at least one must be complete, and the tag must not lose a
 // platform that it serves now.
 func (c *tagCopier) checkPlatformsKept(ctx context.Context, from, to digest.Digest) error {
-	if parsed, _, err := c.m.readManifest(ctx, c.repo, to); err != nil || len(parsed.Children) == 0 {
+	if stored, err := c.m.Catalog.ManifestHere(c.repo, to); err != nil || !oci.IsIndexType(stored.MediaType) {
 		return err
 	}
 	complete, incomplete, err := c.m.splitByCompleteness(ctx, c.repo, to)
