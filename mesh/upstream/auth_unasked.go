@@ -29,7 +29,7 @@ func (r *Registry) mayDifferWithAccount(resp *http.Response, q request) bool {
 		return false
 	}
 	switch resp.StatusCode {
-	case http.StatusOK:
+	case http.StatusOK, http.StatusNotModified:
 		return q.kind != "blobs" // a blob is the same for everyone
 	case http.StatusForbidden:
 		return isRefusalResponse(resp)

@@ -103,6 +103,10 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || (isDelta(resp) && len(q.deltaHeader) > 0) {
 		return resp, nil
 	}
+	if resp.StatusCode == http.StatusNotModified && q.ifNoneMatch != "" {
+		return resp, nil
+	}
+
 	a := &statusError{status: resp.StatusCode, retryAt: ParseRetryAfter(resp.Header, time.Now()), message: readErrorMessage(resp)}
 	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
 	remaining, _, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))

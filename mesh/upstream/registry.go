@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -98,6 +99,7 @@ type Registry struct {
 
 	refusesBlobHead        atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
 	refusesRepeatedHeaders atomic.Bool // see doDeltaRequest
+	hasDigestETags         atomic.Bool // the last full response to a HEAD for a manifest had the digest as its ETag
 
 	loginRefusedAt  atomic.Pointer[time.Time] // see LoginRefusedAt
 	tokenFallbackAt atomic.Pointer[time.Time] // see recordTokenFallback
@@ -193,10 +195,20 @@ func (r *Registry) Ping(ctx context.Context) error {
 // it as a pull. If the response lacks the digest, size or media type, Head downloads the manifest.
 // Concurrent calls for the same reference share one request.
 func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.Descriptor, error) {
+	return r.Revalidate(ctx, repository, reference, oci.Descriptor{})
+}
+
+// Revalidate is Head for a tag that probably still names known, which may be the zero value. The request is conditional
+// if the registry uses digests as ETags. Distribution then reads one file of its storage, and not the manifest.
+func (r *Registry) Revalidate(ctx context.Context, repository, reference string, known oci.Descriptor) (oci.Descriptor, error) {
 	q, ref, err := r.newManifestRequest(http.MethodHead, repository, reference)
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
+	if known.Digest != "" && r.hasDigestETags.Load() {
+		q.ifNoneMatch = formatETag(known.Digest)
+	}
+
 	return r.heads.do(ctx, r.flightKey(ctx, q), func() (oci.Descriptor, error) {
 		resp, err := r.doWithAnonymousFallback(ctx, q)
 		// The reason for a mesh's 503 or for a refusal is in the body, which a HEAD does not get. A 401 holds
@@ -212,12 +224,22 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 		if err != nil {
 			return oci.Descriptor{}, err
 		}
-		if d == "" || resp.ContentLength <= 0 || !slices.Contains(manifestTypes, mediaType) {
+
+		// Distribution's 304 names no digest. One that names another contradicts itself, so the manifest decides.
+		isFull := resp.StatusCode != http.StatusNotModified
+		if !isFull && cmp.Or(d, known.Digest) == known.Digest {
+			return known, nil
+		}
+		r.hasDigestETags.Store(isFull && resp.Header.Get("ETag") == formatETag(d))
+
+		if !isFull || d == "" || resp.ContentLength <= 0 || !slices.Contains(manifestTypes, mediaType) {
 			return r.headByGet(ctx, repository, reference)
 		}
 		return oci.Descriptor{MediaType: mediaType, Digest: d, Size: resp.ContentLength}, nil
 	})
 }
+
+func formatETag(d digest.Digest) string { return `"` + d.String() + `"` }
 
 func (r *Registry) headByGet(ctx context.Context, repository, reference string) (oci.Descriptor, error) {
 	m, _, err := r.Manifest(ctx, repository, reference)

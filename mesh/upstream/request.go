@@ -32,6 +32,7 @@ type request struct {
 	kind        string // manifests, blobs, tags or referrers; empty for other requests
 	accept      string
 	byteRange   string        // the Range header; empty for the whole content
+	ifNoneMatch string        // the If-None-Match header; with it, a 304 is a success
 	notFound    *oci.Error    // the error to return for a 404
 	deltaHeader http.Header   // headers that offer delta bases; sent only to another mesh
 	transfer    queue.Request // how the request waits for its turn; the zero value is a client's lookup
@@ -247,6 +248,9 @@ func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authoriz
 	}
 	if q.byteRange != "" {
 		req.Header.Set("Range", q.byteRange)
+	}
+	if q.ifNoneMatch != "" {
+		req.Header.Set("If-None-Match", q.ifNoneMatch)
 	}
 	isRegistry := r.transport.isRegistryURL(u)
 	if isRegistry {

@@ -406,9 +406,14 @@ func (c *tagCopier) resolveAtUpstream(
 	}
 	defer close(resolved)
 
+	var known oci.Descriptor
+	if manifest, err := c.m.Catalog.ManifestHere(c.repo, stored); err == nil {
+		known = oci.Descriptor{MediaType: manifest.MediaType, Digest: stored, Size: manifest.Size}
+	}
+
 	err = c.callUpstream(ctx, func(ctx context.Context) (err error) {
 		sent = time.Now()
-		head, err = c.client.registry.Head(ctx, c.upstreamRepo, tag)
+		head, err = c.client.registry.Revalidate(ctx, c.upstreamRepo, tag, known)
 
 		// The probe gets the result of the first attempt, so that other tags do not wait for the retries of this one.
 		if len(resolved) == 0 {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"sync"
 	"time"
 
@@ -69,16 +70,23 @@ func pullList(ctx context.Context, prefix string, list io.Reader, plan listPlan)
 	return lines.Err()
 }
 
-// checkTag fails unless the response to a HEAD names the wanted digest.
+// checkTag fails unless the response to a conditional HEAD confirms the wanted digest.
 func (p *puller) checkTag(ctx context.Context, tag string, want digest.Digest) error {
-	resp, err := p.request(ctx, http.MethodHead, "/manifests/"+tag)
+	req, err := p.newRequest(ctx, http.MethodHead, "/manifests/"+tag)
+	if err != nil {
+		return err
+	}
+	req.Header.Set("If-None-Match", strconv.Quote(want.String()))
+
+	resp, err := p.client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 
-	if got := resp.Header.Get("Docker-Content-Digest"); got != want.String() {
-		return fmt.Errorf("the tag has digest %s, want %s", got, want)
+	got := resp.Header.Get("Docker-Content-Digest")
+	if resp.StatusCode != http.StatusNotModified && got != want.String() {
+		return fmt.Errorf("the tag has status %d and digest %q, want %s", resp.StatusCode, got, want)
 	}
 	return nil
 }

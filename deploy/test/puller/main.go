@@ -184,21 +184,13 @@ func (p *puller) image(ctx context.Context, tag string, parallel int) error {
 	return pulls.Wait()
 }
 
+// get fails unless the status is 200.
 func (p *puller) get(ctx context.Context, path string) (io.ReadCloser, error) {
-	resp, err := p.request(ctx, http.MethodGet, path)
+	req, err := p.newRequest(ctx, http.MethodGet, path)
 	if err != nil {
 		return nil, err
 	}
-	return resp.Body, nil
-}
 
-// request fails unless the status is 200.
-func (p *puller) request(ctx context.Context, method, path string) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, method, p.repository+path, nil)
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Accept", v1.MediaTypeImageManifest+", "+v1.MediaTypeImageIndex)
 	resp, err := p.client.Do(req)
 	if err != nil {
 		return nil, err
@@ -207,7 +199,16 @@ func (p *puller) request(ctx context.Context, method, path string) (*http.Respon
 		_ = resp.Body.Close()
 		return nil, fmt.Errorf("get %s: %s", path, resp.Status)
 	}
-	return resp, nil
+	return resp.Body, nil
+}
+
+func (p *puller) newRequest(ctx context.Context, method, path string) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, method, p.repository+path, nil)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Accept", v1.MediaTypeImageManifest+", "+v1.MediaTypeImageIndex)
+	return req, nil
 }
 
 // blob fetches what d describes into sum.

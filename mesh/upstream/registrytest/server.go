@@ -221,6 +221,15 @@ func (s *Server) serveManifest(w http.ResponseWriter, q *http.Request, name, ref
 		writeError(w, http.StatusNotFound, "MANIFEST_UNKNOWN", "manifest unknown")
 		return
 	}
+	if s.quirks.hasETags {
+		etag := strconv.Quote(d.String())
+		if q.Header.Get("If-None-Match") == etag {
+			w.WriteHeader(http.StatusNotModified)
+			return
+		}
+		w.Header().Set("ETag", etag)
+	}
+
 	if q.Method == http.MethodGet {
 		s.updateCounts(func(c *Counts) { c.Pulls[reference]++ })
 	}

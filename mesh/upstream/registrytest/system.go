@@ -63,6 +63,7 @@ type quirks struct {
 
 	storage        blobLocation
 	requiresAccept bool // an index is 404 unless the Accept header lists its type
+	hasETags       bool // a manifest's ETag is its digest, and a match with If-None-Match gets a 304 without headers
 
 	pageSize         int    // the most names on one page
 	maxPageSize      int    // a larger n parameter is an error; 0 for no limit
@@ -123,7 +124,7 @@ func quirksOf(system System) quirks {
 		return quirks{
 			prefix: "acme/shop/", scheme: "Bearer", user: "gitlab+deploy-token-1", password: "gldt-1", service: "container_registry",
 			realm: "/jwt/auth", hasTokenHost: true, tokenTTL: 5 * time.Minute, omitsExpiry: true, tokenField: "token", postStatus: http.StatusNotFound, hidesMissing: true, pageSize: 100,
-			readsTagAsDigest: true,
+			readsTagAsDigest: true, hasETags: true,
 		}
 	case Artifactory:
 		return quirks{
@@ -169,5 +170,5 @@ func quirksOf(system System) quirks {
 			tokenTTL: 30 * time.Minute, pageSize: 1000, omitsTagLinks: true, referrersStatus: http.StatusUnauthorized, hasCatalog: true, maxCatalogPage: 100,
 		}
 	}
-	return quirks{pageSize: 100, hasReferrers: true, hasCatalog: true}
+	return quirks{pageSize: 100, hasReferrers: true, hasCatalog: true, hasETags: true}
 }
