@@ -40,7 +40,8 @@ func (w *world) loseQuorum(ctx context.Context, s step) error {
 	}
 
 	if s.how == "ahead" {
-		for _, m := range survivors {
+		// Zone b stops after zone c, for the reason in isolateZone.
+		for _, m := range slices.Backward(survivors) {
 			m.stop(syscall.SIGKILL)
 		}
 		push := func() error { return w.nodeAt(s.at).registry.push(ctx, s.repo, s.tag, buildImage(s.image)) }

@@ -191,8 +191,12 @@ func (w *world) isolateZone(ctx context.Context, _ step) error {
 	}
 
 	w.setCut("shop", true)
-	if err := w.stopWhenCurrent(ctx, w.upOutside("a")); err != nil {
-		return err
+
+	// The mesh may write between two kills. Zone b stops last, because a failover to it is refused if zone c has more.
+	for _, zone := range []string{"c", "b"} {
+		if err := w.stopWhenCurrent(ctx, w.machinesAt(zone)); err != nil {
+			return err
+		}
 	}
 	w.sides.side = oldSide
 	return w.settle(ctx)
@@ -229,8 +233,7 @@ func (w *world) switchSides(ctx context.Context, _ step) error {
 	}
 
 	w.sides.side = newSide
-	survivors := slices.DeleteFunc(slices.Clone(w.centre), func(m *machine) bool { return m.Zone == "a" })
-	if err := w.startWithoutLeader(ctx, survivors); err != nil {
+	if err := w.startWithoutLeader(ctx, w.listMembers()); err != nil {
 		return err
 	}
 	return w.failOver(ctx, step{at: "b"})

@@ -217,18 +217,24 @@ func (w *world) settle(ctx context.Context) error {
 	return require(ctx, checks...)
 }
 
+// listMembers returns the nodes of the centre, without those that a failover between two sides has removed.
+func (w *world) listMembers() []*machine {
+	return slices.DeleteFunc(slices.Clone(w.centre), func(m *machine) bool { return w.sides.side == newSide && m.Zone == "a" })
+}
+
 func (w *world) checkSettled(ctx context.Context, m *machine) error {
 	status, err := m.admin.Status(ctx)
 	if err != nil {
 		return err
 	}
-	isWhole := len(w.upOutside("")) == len(w.centre)
-	if len(status.Members) != len(w.centre) || status.Copies.Unknown != "" || (isWhole && status.VotesMoving) {
+	members := w.listMembers()
+	isWhole := len(w.upOutside("")) == len(members)
+	if len(status.Members) != len(members) || status.Copies.Unknown != "" || (isWhole && status.VotesMoving) {
 		return fmt.Errorf("%s: %s; %s; %s", m.Name, status.Health, status.Votes.Summary, status.Copies.Unknown)
 	}
 	w.isGoalZone = status.Cluster.Survive == admin.SurviveZone
 	for i, member := range status.Members {
-		if isUp := w.centre[i].isUp(); isUp != (member.State == "up") || (isUp && member.Standing != "in") {
+		if isUp := members[i].isUp(); isUp != (member.State == "up") || (isUp && member.Standing != "in") {
 			return fmt.Errorf("%s sees %s as %s and %s", m.Name, member.Name, member.State, member.Standing)
 		}
 	}
