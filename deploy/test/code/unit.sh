@@ -114,6 +114,10 @@ if [[ -n ${FILES:-} ]]; then
   test_files
   exit
 fi
+
+# These are meant for "make promises", which a list of checks runs too. Here they would repeat its random scripts.
+unset PROMISE_SEEDS PROMISE_HISTORIES
+
 node_flags=()
 # Both parts apply one pattern to the same packages, so each test is in exactly one.
 case ${TEST_PART:-} in
