@@ -50,7 +50,16 @@ func (n *testNode) wantReadOnly(t *testing.T, reason string, tags ...string) {
 		}
 	}
 	_, miss := n.Manifest(ctx, "app", oci.Reference{Tag: "unknown"})
-	for what, err := range map[string]error{"miss": miss, "push": n.push("app", "new", 99), "sync": n.Sync(ctx), "writable": n.Writable(ctx)} {
+
+	// The status of every node waits for this answer.
+	limited, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	must(t, n.WaitApplied(limited, n.Applied()))
+	wait := n.WaitApplied(limited, n.Applied()+1)
+
+	for what, err := range map[string]error{
+		"miss": miss, "push": n.push("app", "new", 99), "sync": n.Sync(ctx), "writable": n.Writable(ctx), "wait": wait,
+	} {
 		if e := (*oci.Error)(nil); !errors.As(err, &e) || e.Kind != oci.ErrUnavailable.Kind || !strings.Contains(e.Message, reason) {
 			t.Errorf("%s: %v", what, err)
 		}

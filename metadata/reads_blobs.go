@@ -23,9 +23,13 @@ func (c *Catalog) WantedUnsized(after digest.Digest, n int) ([]Want, error) {
 	return all, wrapReadError("wanted blobs", err)
 }
 
-// WaitApplied blocks until Applied reaches index, or ctx ends. It fails at once while the disk is stalled.
+// WaitApplied blocks until Applied reaches index, or ctx ends. It fails at once while the disk is stalled, full or read-only.
 func (c *Catalog) WaitApplied(ctx context.Context, index uint64) error {
-	if c.isSuspended() && c.state.Applied() < index {
+	isBehind := c.state.Applied() < index
+	switch {
+	case isBehind && c.IsReadOnly():
+		return c.checkNotReadOnly()
+	case isBehind && c.isSuspended():
 		return errStalled
 	}
 	return wrapReadError("the log", c.state.WaitApplied(ctx, index))
