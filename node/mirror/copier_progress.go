@@ -69,10 +69,12 @@ type transferLists struct {
 
 // listTransfersTo returns the downloads of the node id, or nil if it does not answer.
 func (m *Mirror) listTransfersTo(ctx context.Context, id string) []mesh.Transfer {
-	if list, isRecent := m.transferLists.recent.Get(id); isRecent {
-		return list
-	}
 	fetch := func(ctx context.Context) ([]mesh.Transfer, error) {
+		// A check before the flight would miss the answer of one that ends in between.
+		if list, isRecent := m.transferLists.recent.Get(id); isRecent {
+			return list, nil
+		}
+
 		list := m.blobs.TransfersTo(ctx, []string{id})
 		m.transferLists.recent.Put(id, list, transferListTTL)
 		return list, nil
