@@ -41,7 +41,7 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
-	hasAuditedStart bool // see withStartRecorder
+	startedSubject string // the subject of oci.RecordStart, once that was called
 
 	refusesUnknownFields bool // see checkDeclaredInput
 

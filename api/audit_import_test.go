@@ -66,7 +66,7 @@ func TestAnImportEntersTheAuditTrailWhenItBegins(t *testing.T) {
 				})
 				bundles.run = func(ctx context.Context) error {
 					for range row.starts {
-						oci.RecordStart(ctx)
+						oci.RecordStart(ctx, "import app")
 						if got := listImportErrors(t, n.catalog); len(got) != 1 {
 							t.Errorf("after the start, the trail has %d entries of the import, want 1", len(got))
 						}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"log/slog"
@@ -144,9 +145,9 @@ func (s *server) appendToAuditTrail(r *http.Request, routeName string, status in
 	state := requestStateFrom(r)
 	hasSucceeded := status/100 == 2
 	switch {
-	case state.hasAuditedStart && !hasSucceeded:
+	case state.startedSubject != "" && !hasSucceeded:
 		s.appendOperation(r, routeName, "it did not finish")
-	case state.hasAuditedStart, state.diff == nil, !hasSucceeded:
+	case state.startedSubject != "", state.diff == nil, !hasSucceeded:
 	case failure != nil:
 		s.appendOperation(r, routeName, "the response was interrupted")
 	default:
@@ -157,8 +158,8 @@ func (s *server) appendToAuditTrail(r *http.Request, routeName string, status in
 // withStartRecorder returns a context for an operation that calls oci.RecordStart. The operation gets a second entry only
 // if it then fails.
 func (s *server) withStartRecorder(ctx context.Context, r *http.Request, routeName string) context.Context {
-	return oci.WithStartRecorder(ctx, func() {
-		requestStateFrom(r).hasAuditedStart = true
+	return oci.WithStartRecorder(ctx, func(subject string) {
+		requestStateFrom(r).startedSubject = truncateForLog(subject)
 		s.appendOperation(r, routeName, "")
 	})
 }
@@ -172,6 +173,7 @@ func (s *server) appendOperation(r *http.Request, routeName, failure string) {
 
 	e := s.newTrailEntry(r, op)
 	e.byAdmin = true // only they get here, and a restore may have replaced the account
+	e.details.Subject = cmp.Or(requestStateFrom(r).startedSubject, e.details.Subject)
 	e.details.Error = failure
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), auditAppendTimeout)
 	defer cancel()

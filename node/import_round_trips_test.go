@@ -100,6 +100,11 @@ func TestAnImportPaysFewRoundTrips(t *testing.T) {
 				if err != nil || len(trail.Items) != 2 {
 					t.Errorf("the audit trail has %+v (%v), want one entry for each import", trail, err)
 				}
+				for _, entry := range trail.Items {
+					if !bytes.Contains(entry.Details, []byte("import with key ")) || !bytes.Contains(entry.Details, []byte(": **")) {
+						t.Errorf("an import has the details %s, want its key and its repositories", entry.Details)
+					}
+				}
 			})
 		})
 	}

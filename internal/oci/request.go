@@ -37,13 +37,13 @@ func IsDryRun(ctx context.Context) bool {
 type startRecorderKey struct{}
 
 // WithStartRecorder returns a context in which RecordStart calls record, once.
-func WithStartRecorder(ctx context.Context, record func()) context.Context {
+func WithStartRecorder(ctx context.Context, record func(subject string)) context.Context {
 	// Unlike a wait for sync.Once, one for a channel lets the simulated clock of tests advance.
 	var hasBegun atomic.Bool
 	done := make(chan struct{})
-	return context.WithValue(ctx, startRecorderKey{}, func() {
+	return context.WithValue(ctx, startRecorderKey{}, func(subject string) {
 		if !hasBegun.Swap(true) {
-			record()
+			record(subject)
 			close(done)
 		}
 		<-done
@@ -51,10 +51,10 @@ func WithStartRecorder(ctx context.Context, record func()) context.Context {
 }
 
 // RecordStart enters a long request into the audit trail before its changes, so that no crash can leave them unrecorded.
-// Each call waits until that is done. All calls must have returned when the request ends.
-func RecordStart(ctx context.Context) {
-	if record, hasRecorder := ctx.Value(startRecorderKey{}).(func()); hasRecorder {
-		record()
+// subject must not be empty. Each call waits until that is done. All calls must have returned when the request ends.
+func RecordStart(ctx context.Context, subject string) {
+	if record, hasRecorder := ctx.Value(startRecorderKey{}).(func(string)); hasRecorder {
+		record(subject)
 	}
 }
 

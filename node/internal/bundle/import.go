@@ -200,7 +200,7 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, pr
 	// The entry of the audit trail is committed while the first blobs are copied.
 	var auditing sync.WaitGroup
 	defer auditing.Wait()
-	auditing.Go(func() { oci.RecordStart(ctx) })
+	auditing.Go(func() { r.recordStart(ctx) })
 
 	blobs := r.newBlobImport(ctx, cancel)
 	err := blobs.read(ctx, archive)
@@ -233,8 +233,14 @@ func (r *importRun) catchUpAndRecordImages(ctx context.Context, preview edge.App
 	if !preview.IsOlder {
 		steps.Go(func() error { return r.cfg.Applier.RecordImport(ctx, r.images) })
 	}
-	oci.RecordStart(ctx)
+	r.recordStart(ctx)
 	return steps.Wait()
+}
+
+// recordStart enters the import into the audit trail. The key comes first, because a long subject is cut.
+func (r *importRun) recordStart(ctx context.Context) {
+	scope := r.bundle.Scope
+	oci.RecordStart(ctx, "import with key "+r.bundle.Key.ID()+": "+cmp.Or(scope.Site, strings.Join(scope.Repos, " ")))
 }
 
 // joinPatterns returns a text that is equal for bundles of the same patterns. Such a bundle removes only tags that the

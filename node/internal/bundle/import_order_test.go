@@ -72,7 +72,7 @@ func TestAnImportRecordsItsStartBeforeItMovesATag(t *testing.T) {
 			"a truncated archive": {archive[:len(archive)-1024], plainly, 1},
 		} {
 			starts := 0
-			ctx := oci.WithStartRecorder(t.Context(), func() { starts++ })
+			ctx := oci.WithStartRecorder(t.Context(), func(string) { starts++ })
 			if _, err := site.Import(ctx, bytes.NewReader(row.archive), "", row.opts); starts != row.wantStarts {
 				t.Errorf("%s: the import returns %v after %d recorded starts, want %d", name, err, starts, row.wantStarts)
 			}
@@ -80,7 +80,7 @@ func TestAnImportRecordsItsStartBeforeItMovesATag(t *testing.T) {
 
 		t.Log("the same bundle again stores nothing, but sets the tag")
 		isRecorded := false
-		ctx := oci.WithStartRecorder(t.Context(), func() {
+		ctx := oci.WithStartRecorder(t.Context(), func(string) {
 			time.Sleep(time.Second)
 			tag, err := site.catalog.TagHere("app", "v1")
 			isRecorded = err == nil && tag.Digest == ""
