@@ -1,7 +1,6 @@
 package upstream
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -227,7 +226,8 @@ func (r *Registry) Revalidate(ctx context.Context, repository, reference string,
 
 		// Distribution's 304 names no digest. One that names another contradicts itself, so the manifest decides.
 		isFull := resp.StatusCode != http.StatusNotModified
-		if !isFull && cmp.Or(d, known.Digest) == known.Digest {
+		namesAnother := d != "" && d != known.Digest
+		if !isFull && !namesAnother {
 			return known, nil
 		}
 		r.hasDigestETags.Store(isFull && resp.Header.Get("ETag") == formatETag(d))

@@ -21,7 +21,7 @@ const (
 // independent of the rules that change tags, manifests and links.
 type readCache struct {
 	mu         sync.Mutex
-	repos      map[string]map[string]cachedRead // by repository, and by tag or digest; a tag has no colon
+	repos      map[string]map[string]cachedRead // by repository, and by tag, digest or prefixed digest; a tag has no colon
 	size       int                              // approximate total, in bytes
 	generation uint64                           // incremented before and after each write, so odd during one
 
