@@ -103,6 +103,17 @@ func (c *Catalog) ManifestHere(repo string, d digest.Digest) (Manifest, error) {
 	return m, wrapReadError("manifest", err)
 }
 
+// TaggedHere returns the digest that a tag names in this replica, or "". Unlike TagHere, it is usually served from memory.
+func (c *Catalog) TaggedHere(repo, tag string) (digest.Digest, error) {
+	if err := c.tasks.acquire(); err != nil {
+		return "", err
+	}
+	defer c.tasks.Release()
+
+	m, _, err := c.state.Tagged(repo, tag)
+	return m.Digest, wrapReadError("tag", err)
+}
+
 // BlobHere is like Blob, but reads only the local replica. See ManifestHere.
 func (c *Catalog) BlobHere(repo string, d digest.Digest) (Blob, error) {
 	if err := c.tasks.acquire(); err != nil {

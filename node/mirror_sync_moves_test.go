@@ -69,6 +69,51 @@ func TestKeptTagMovesWhenWhole(t *testing.T) {
 	}
 }
 
+// TestPullsFollowASyncAtOnce: every node has cached the tags for an hour when a sync moves one, and prunes the others.
+func TestPullsFollowASyncAtOnce(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		s := c.outside(0, registrytest.Plain)
+		c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, CheckAfter: time.Hour})
+		repo, path := s.Host+"/app", asNamed(s.Host, "app")
+		expect := func(tag string, status int, want digest.Digest) {
+			t.Helper()
+			for i, n := range c.nodes {
+				if err := n.catalog.Sync(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				got := c.do(i, status, http.MethodGet, path("/manifests/"+tag), nil).body
+				if want != "" && digest.FromBytes(got) != want {
+					t.Errorf("node %d serves %s as %s, want %s", i, digest.FromBytes(got), tag, want)
+				}
+			}
+		}
+
+		first := s.Image("app", "amd64", []int{1000}, "v", "pulled", "unpulled")
+		c.sync(0, admin.Sync{Repo: repo, Prune: true})
+		c.synced(0, repo)
+		expect("v", http.StatusOK, first.Digest)
+		expect("pulled", http.StatusOK, first.Digest)
+
+		second := s.Image("app", "amd64", []int{1001}, "v")
+		c.again(0, repo)
+		expect("v", http.StatusOK, second.Digest)
+
+		s.Tag("app", "v", first.Digest)
+		c.again(0, repo)
+		expect("v", http.StatusOK, first.Digest)
+
+		s.Tag("app", "pulled", "")
+		s.Tag("app", "unpulled", "")
+		if got := c.again(0, repo); got.Pruned != 2 {
+			t.Fatalf("the status is %+v, want two pruned tags", got)
+		}
+		expect("pulled", http.StatusNotFound, "")
+		expect("unpulled", http.StatusNotFound, "")
+	})
+}
+
 // TestSyncOvertaken: a slow copy does not take a tag back from the image that a client got.
 func TestSyncOvertaken(t *testing.T) {
 	t.Parallel()

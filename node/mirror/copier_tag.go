@@ -271,6 +271,10 @@ func (t *tagCopy) tryCopyTag(ctx context.Context, tag string) (moved bool, err e
 	}
 
 	if to != from {
+		// Each node asks again once it sees the tag move, and must not get the old image then.
+		if !resolvedAt.IsZero() {
+			t.client.cacheTagAnswer(key, confirmation{digest: to, at: resolvedAt, ttl: min(t.u.CheckAfter, t.m.Pause)})
+		}
 		if err := t.commitTag(ctx, key, from, to); err != nil {
 			return false, err
 		}

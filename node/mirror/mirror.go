@@ -36,6 +36,7 @@ type Catalog interface {
 	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	TagHere(repo, tag string) (metadata.TagDetails, error)
+	TaggedHere(repo, tag string) (digest.Digest, error)
 	Tags(ctx context.Context, repo string, p metadata.Page) (metadata.List[string], error)
 	Referrers(ctx context.Context, repo string, subject digest.Digest, artifactType string, p metadata.Page) (metadata.List[v1.Descriptor], error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
@@ -328,6 +329,8 @@ type cachedTag struct {
 	lookupResult
 	expires time.Time
 	stored  digest.Digest // what the tag named in the mesh before the lookup; "" if that is unknown
+	// local is what the tag named in this replica when the result was valid, or "". The tag may lag behind the result.
+	local digest.Digest
 }
 
 // isFresh reports whether last may be served without asking the coordinator again.
@@ -335,13 +338,10 @@ func (m *Mirror) isFresh(tag reference, last cachedTag) bool {
 	if !time.Now().Before(last.expires) || (last.IsWaiting && m.hasWaitEnded(tag)) {
 		return false
 	}
-	if last.Warning == "" || last.stored == "" {
-		return true
-	}
 
-	// A result with a warning falls back on the mesh's tag, and may last for a whole back-off. The tag can move meanwhile.
-	current, err := m.Catalog.TagHere(tag.repo, tag.name)
-	return err != nil || current.Digest == last.stored || current.Digest == last.Digest
+	// A sync or a pull at another node may have moved or removed the tag since.
+	current, err := m.Catalog.TaggedHere(tag.repo, tag.name)
+	return err != nil || current == last.local || current == last.Digest
 }
 
 // resolveTag returns the digest of a tag, from this node's cache or from the coordinator. If no
@@ -377,6 +377,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	if last.Digest == q.Have {
 		q.Confirmed = last.Confirmed
 	}
+	local, _ := m.Catalog.TaggedHere(q.Repo, q.Reference) // a failure only costs another lookup
 	f, err := m.askForManifest(ctx, u, q)
 	if err == nil && f.Warning == "" {
 		m.restoreAccess(q.Repo)
@@ -400,10 +401,16 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	if isListed {
 		return f, nil // the cached answer would outlive the tag's removal
 	}
+
+	// If the lookup has moved the tag, a move back must end the result too.
+	if current, _ := m.Catalog.TaggedHere(q.Repo, q.Reference); current == f.Digest {
+		local = current
+	}
+
 	cached := f
 	cached.Fetched = false
 	cached.Manifest = nil
-	m.tagCache.Put(key, cachedTag{cached, time.Now().Add(f.Good), stored.Digest}, confirmationTTL)
+	m.tagCache.Put(key, cachedTag{cached, time.Now().Add(f.Good), stored.Digest, local}, confirmationTTL)
 	return f, nil
 }
 

@@ -90,6 +90,10 @@ func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) er
 	if isKept, err := r.keepIfProtected(c, tag); err != nil || isKept {
 		return err
 	}
+
+	// Each node asks again once it sees the tag go, and must not get its image then.
+	r.client.confirmedTags.Remove(reference{c.repo, tag})
+
 	// Under any other actor, a centre of any version takes the deletion for a withdrawal, which gets no grace at sites.
 	if _, err := r.m.Catalog.DeleteTag(metadata.WithActor(ctx, metadata.RetentionActor), c.repo, tag); err != nil {
 		return err
