@@ -137,19 +137,22 @@ await_stable() {
 
 read_sync() { on h1 curl -sf "http://$node/flotilla/v1/syncs/status" | jq -ce ".syncs[0] | $1"; }
 
-# await_sync [TIME]: a run ends at another time than that, and has copied everything.
-await_sync() {
-  await_json h1 syncs/status ".syncs[0] | (.state | IN(\"current\", \"behind\")) and .ended != ${1:-null}" || return
-  read_sync '., .state == "current"' >>"$work/commands.log"
-}
+# await_run [TIME]: a run ends at another time than that.
+await_run() { await_json h1 syncs/status ".syncs[0] | (.state | IN(\"current\", \"behind\")) and .ended != ${1:-null}"; }
+
+# await_sync: the first run ends, and has copied everything.
+await_sync() { await_run && read_sync '., .state == "current"' >>"$work/commands.log"; }
 
 sync_all() { run_at h1 "$flotilla" sync add --all up.example && await_sync; }
 
-# sync_again TIME: the run after the one that ended then. It must find nothing to do, or it would hide a gap of the first.
-sync_again() {
-  run_at h1 "$flotilla" sync run 'up.example/**' || return
-  await_sync "$1" || return
-  read_sync '., .moved == 0 and .bytes == 0' >>"$work/commands.log"
+# sync_again TIME: the run after the one that ended then.
+sync_again() { run_at h1 "$flotilla" sync run 'up.example/**' && await_run "$1"; }
+
+# verify_nothing_new: the last run has found nothing to do, or it would hide a gap of the first. Like the check of a peer's
+# copy, it is not timed.
+verify_nothing_new() {
+  [[ -n $problem ]] || read_sync '., (.state == "current" and .moved == 0 and .bytes == 0)' >>"$work/commands.log" ||
+    problem='is behind, or has copied something'
 }
 
 # fill_site SET

@@ -74,6 +74,7 @@ time_sync() {
   [[ -z $problem ]] || return 0
 
   measure h1 sync_again "$(read_sync .ended)"
+  verify_nothing_new
   verify_mirror small
   add_speedup "$3" 2
   add_ratio "$took" "${floor_took[$3]}" 'times the floor'
