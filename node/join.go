@@ -440,12 +440,28 @@ func (n *Node) requestAdmission(ctx context.Context, p gossip.Peer) error {
 func (n *Node) explainRefusal(ctx context.Context, p gossip.Peer, denial error) error {
 	err := fmt.Errorf("%s refuses this node: %w", p.Name, denial)
 	if !n.cfg.Managed {
+		// If p has just returned itself, its replica did not know that the recovery has removed this node. The
+		// attempt at a member that knows it ends with a new identity.
+		if n.mayRenewIdentity() && n.isGoneForAnyMember(ctx) {
+			return err
+		}
 		return permanentError{err}
 	}
 	if hello, _ := n.fetchHello(ctx, p.ID); hello.Gone {
 		return permanentError{ErrRemoved}
 	}
 	return n.cfg.explainLevelRefusal(err)
+}
+
+// isGoneForAnyMember reports whether a member that gossip has found says that this node was removed.
+func (n *Node) isGoneForAnyMember(ctx context.Context) bool {
+	return slices.ContainsFunc(n.members.Peers(), func(p gossip.Peer) bool {
+		if !n.isOtherMember(p) {
+			return false
+		}
+		hello, err := n.fetchHello(ctx, p.ID)
+		return err == nil && hello.Gone
+	})
 }
 
 // checkPeerIsRecovered returns an error if this node is rejoining after a recovery that the peer p missed.

@@ -241,6 +241,48 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 	}
 }
 
+// Two nodes return together after a failover. The first has no metadata yet, and only passes on the leader's denial.
+func TestReturningNodeLearnsOfItsRemovalBehindALaggingMember(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 2)
+		c.await("gossip about the other member", func() error {
+			if peers := c.nodes[0].members.Peers(); !slices.ContainsFunc(peers, c.nodes[0].isOtherMember) {
+				return fmt.Errorf("the peers are %+v", peers)
+			}
+			return nil
+		})
+		meshID := c.nodes[0].clusterID()
+		lagging := gossip.Peer{ID: trust.NewID(), Cluster: meshID, Level: metadata.FeatureLevel}
+
+		for _, row := range []struct {
+			name             string
+			mayRenew, isGone bool
+			wantsNewIdentity bool
+		}{
+			{"removed by the failover", true, true, true},
+			{"denied for another reason", true, false, false},
+			{"must keep its ID", false, true, false},
+		} {
+			n := newTwin(c.nodes[0])
+			n.dataDir = openDataDirWith(t, datadir.State{Returning: meshID, After: 1, MayRenewIdentity: row.mayRenew})
+			recovered := metadata.Epoch(1).Next()
+			n.joinClient = scriptedPeers(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path != helloPath {
+					writePeerError(w, oci.ErrDenied)
+					return
+				}
+				writeJSON(w, helloResponse{Epoch: recovered, Gone: row.isGone && r.URL.Host == c.nodes[1].id()})
+			}).newClient()
+
+			err := n.requestAdmissionFromAny(t.Context(), lagging)
+			if !errors.As(err, new(permanentError)) || errors.Is(err, ErrRemoved) != row.wantsNewIdentity {
+				t.Errorf("%s: the attempt ends with %v; want a final error, and a new identity: %t", row.name, err, row.wantsNewIdentity)
+			}
+		}
+	})
+}
+
 func TestJoinRequestSaysWhetherTheNodeHasALog(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
