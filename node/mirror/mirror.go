@@ -329,7 +329,7 @@ type cachedTag struct {
 	lookupResult
 	expires time.Time
 	stored  digest.Digest // what the tag named in the mesh before the lookup; "" if that is unknown
-	// local is what the tag named in this replica when the result was valid, or "". The tag may lag behind the result.
+	// local is the image that this replica had under the tag at the lookup, or "". It is not Digest while the tag's move is pending.
 	local digest.Digest
 }
 

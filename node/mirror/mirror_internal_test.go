@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -112,6 +113,36 @@ func TestABlobIsReplaceableOnlyIfNoImageOfTheMeshItselfNamesIt(t *testing.T) {
 			only, again, err := m.Mirrored([]digest.Digest{digest.FromString(row.blob)})
 			if err != nil || only[0] != row.isOnlyMirrored || (only[0] && again[0] != row.isFetchable) {
 				m.t.Errorf("%s: only mirrored: %v, fetchable: %v, %v; want %+v", name, only, again, err, row)
+			}
+		}
+	})
+}
+
+func TestACachedAnswerEndsWhenTheMeshChangesItsTag(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "answers", func(m *loneMirror) {
+		a := m.cache(mirroredRepo, "a", "set")
+		b := m.digestOf("b")
+		c := m.digestOf("c")
+
+		for name, row := range map[string]struct {
+			tag           string
+			answer, local digest.Digest
+			isFresh       bool
+		}{
+			"unchanged":                {"set", a, a, true},
+			"its move is pending":      {"set", b, a, true},
+			"moved to the answer":      {"set", a, b, true},
+			"set to the answer":        {"set", a, "", true},
+			"not set yet":              {"absent", b, "", true},
+			"moved to another image":   {"set", b, b, false},
+			"moved past the answer":    {"set", b, c, false},
+			"set to another image":     {"set", b, "", false},
+			"removed since the answer": {"absent", b, b, false},
+		} {
+			last := cachedTag{lookupResult: lookupResult{Digest: row.answer}, expires: time.Now().Add(time.Hour), local: row.local}
+			if got := m.isFresh(reference{mirroredRepo, row.tag}, last); got != row.isFresh {
+				m.t.Errorf("%s: the cached answer is fresh: %t, want %t", name, got, row.isFresh)
 			}
 		}
 	})
