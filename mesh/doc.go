@@ -30,6 +30,7 @@
 //
 //	replicate_send.go      sends the copies of a pushed blob to its owners
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs
+//	replicate_spare.go     sends a job's small blob to one other zone before the rest
 //	replicate_existing.go  checks the copies of blobs that a push does not upload
 //	replicate_receive.go   receives such a copy, and relays it within the zone
 //	replicate_stage_plan.go     chooses the nodes that get an upload while it arrives

@@ -160,6 +160,7 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	c.activeLanes.Add(1) // keeps the placement open for lanes that start later
 	defer c.finishLane(ctx, false)
 	extras, _, _ := c.claimNodesAndCheckQuorum() // before any lane starts, because it sets the priority of remote copies
+	c.spares = c.planSpareCopies(ctx)
 	c.start(ctx)
 	if c.entryLane != nil {
 		var watching sync.WaitGroup

@@ -58,6 +58,7 @@ type placement struct {
 	copiesMade       atomic.Int64  // wanted copies, including those that receivers promised to relay
 	pushWaiting      atomic.Bool   // a push is waiting for copies
 	needsRemoteCopy  atomic.Bool   // this zone alone cannot provide enough copies for the push
+	spares           *spareCopies  // nil if all copies start at once; set before any lane starts
 
 	mu        sync.Mutex
 	transfers map[string]*copyTransfer // by node ID
@@ -364,8 +365,12 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	waiter := &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.isRepair, Size: p.size}
-	waiter.SharesConnection = p.size > 0 && p.size <= download.TinyBlobSize && p.b.peers.SharesConnections(ctx, n.ID)
+
+	isAwaited, finishTurn := p.awaitTurn(ctx, n.Zone)
+	defer finishTurn()
+
+	waiter := &linkqueue.Copy{IsAwaited: isAwaited, IsRepair: p.isRepair, Size: p.size}
+	waiter.SharesConnection = p.sharesConnection(ctx, n)
 	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, waiter, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
@@ -376,14 +381,14 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	if waiter.SharesConnection {
 		slowStart = slowStartRoundTrips * p.b.links.FindRoundTrip(n.Zone)
 		var release func()
-		ctx, release = p.b.peers.ChooseConnection(ctx, n.ID)
+		ctx, release = p.b.peers.ChooseConnection(ctx, n.ID, p.size)
 		defer release()
 	}
 
 	created := false
 	ctx, elapsed := startClockAtConnection(ctx)
 	defer func() { queue.Release(waiter, created, elapsed()-slowStart) }()
-	o.isLowPriority = !p.isPushWaitingForRemote()
+	o.isLowPriority = !isAwaited()
 	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
 	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 	if created {

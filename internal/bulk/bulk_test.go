@@ -34,7 +34,8 @@ func storeInOneRoundTrip(ctx context.Context, content io.Reader) error {
 func TestBlobsShareTheirRoundTrips(t *testing.T) {
 	for _, row := range []struct{ count, size, wantRoundTrips int64 }{
 		{1000, 1000, 4},
-		{500, 16 << 10, 4},
+		{128, 16 << 10, 1},
+		{500, 16 << 10, 3},
 		{15, MaxHeldSize + 1, 5},
 	} {
 		synctest.Test(t, func(t *testing.T) {

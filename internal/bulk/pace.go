@@ -10,6 +10,9 @@ const (
 	paceHorizon = 5 * time.Second
 	// minWindow is how many bytes may be under way on a link of unknown speed. They take 8 s at 1 Mbit/s.
 	minWindow = 1 << 20
+	// minJobWindow is the least window of a job within a node. Each link to another zone has a queue that admits about
+	// minWindow at first, and this fills two of them.
+	minJobWindow = 2 * minWindow
 )
 
 // pace estimates how many bytes are transferred within paceHorizon. With that many under way, their number doubles

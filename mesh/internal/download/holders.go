@@ -159,7 +159,7 @@ func (svc *Service) HeldBy(ctx context.Context, node string, ds []digest.Digest)
 // holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
 func (svc *Service) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != svc.self.ID {
-		ctx, release := svc.peers.ChooseConnection(ctx, node)
+		ctx, release := svc.peers.ChooseConnection(ctx, node, 0)
 		defer release()
 		return svc.peers.RequestHoldings(ctx, node, ds)
 	}

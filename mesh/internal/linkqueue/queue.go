@@ -1,9 +1,11 @@
 package linkqueue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 )
@@ -59,6 +61,7 @@ type Queue struct {
 	inFlight    int     // copies being sent
 	window      int64   // current limit for windowUsed
 	windowUsed  int64   // bytes of the copies in flight that exceed concurrency
+	load        int64   // bytes of the copies that are in flight or waiting
 	turns       int     // slots granted so far
 	waiting     []*Copy // in order of arrival
 	warnedFull  bool    // the warning about a full queue was logged since the queue was last empty
@@ -92,6 +95,19 @@ func (l *Queues) forZone(zone string) *Queue {
 		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency, window: initialWindow}
 	}
 	return l.byZone[zone]
+}
+
+// FindLeastBusy returns the first of the zones with the fewest bytes in flight or waiting. zones must not be empty.
+func (l *Queues) FindLeastBusy(zones []string) string {
+	return slices.MinFunc(zones, func(a, b string) int {
+		return cmp.Compare(l.forZone(a).measureLoad(), l.forZone(b).measureLoad())
+	})
+}
+
+func (q *Queue) measureLoad() int64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.load
 }
 
 // Acquire waits for a slot to send a copy to zone. The caller must call Release on the returned
@@ -140,6 +156,7 @@ func (q *Queue) enqueue(t *Copy) bool {
 		return false
 	}
 	q.waiting = append(q.waiting, t)
+	q.load += t.Size
 	q.admitWaiting()
 	return true
 }
@@ -151,6 +168,7 @@ func (q *Queue) cancelWait(t *Copy, cause error) error {
 	for i, other := range q.waiting {
 		if other == t {
 			q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
+			q.load -= t.Size
 			return cause
 		}
 	}
@@ -190,6 +208,7 @@ func (q *Queue) widenWindow(t *Copy) {
 // freeSlot undoes the admission of t. The caller holds q.mu.
 func (q *Queue) freeSlot(t *Copy) {
 	q.inFlight--
+	q.load -= t.Size
 	q.windowUsed -= t.windowShare
 }
 

@@ -167,3 +167,34 @@ func TestWindowGrowsOnlyWhileItIsUsed(t *testing.T) {
 		}
 	}
 }
+
+func TestTheLeastBusyZoneHasTheFewestBytesSentOrWaiting(t *testing.T) {
+	l := New(64, slog.New(slog.DiscardHandler))
+	enqueue := func(zone string, size int64) *Copy {
+		c := &Copy{Size: size, IsAwaited: func() bool { return false }, granted: make(chan struct{})}
+		l.forZone(zone).enqueue(c)
+		return c
+	}
+	expect := func(when, want string) {
+		t.Helper()
+		if got := l.FindLeastBusy([]string{"b", "c"}); got != want {
+			t.Errorf("%s, the least busy zone is %s, want %s", when, got, want)
+		}
+	}
+	expect("on idle links", "b")
+
+	sent := enqueue("b", 100)
+	for range minLinkConcurrency {
+		enqueue("c", 1)
+	}
+	expect("beside one large copy", "c")
+
+	waiting := enqueue("c", 100)
+	expect("with a waiting copy", "b")
+
+	_ = l.forZone("c").cancelWait(waiting, nil)
+	expect("after a cancelled wait", "c")
+
+	l.forZone("b").Release(sent, true, 0)
+	expect("after a finished copy", "b")
+}

@@ -12,33 +12,36 @@ import (
 
 // maxSharedConnections is how many connections to other zones carry the small requests of restores and imports. A single
 // connection would spend many round trips in TCP's slow start, and a connection for each request 6 KB on its handshake.
-const maxSharedConnections = 48
+const maxSharedConnections = 64
 
-// sharedConnections counts the requests on each shared connection. The zero value is ready for use.
+// requestOverhead is about the bytes that a request takes beside its body.
+const requestOverhead = 256
+
+// sharedConnections counts the bytes of the requests on each shared connection. The zero value is ready for use.
 type sharedConnections struct {
 	mu     sync.Mutex
-	byNode map[string]*[maxSharedConnections]int // at most one entry per member
+	byNode map[string]*[maxSharedConnections]int64 // at most one entry per member
 }
 
 // acquire returns the number of the least busy of the first n connections to node. It prefers low numbers, so that few
 // requests need few handshakes.
-func (s *sharedConnections) acquire(node string, n int) (number int, release func()) {
+func (s *sharedConnections) acquire(node string, n int, bytes int64) (number int, release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byNode == nil {
-		s.byNode = map[string]*[maxSharedConnections]int{}
+		s.byNode = map[string]*[maxSharedConnections]int64{}
 	}
 	if s.byNode[node] == nil {
-		s.byNode[node] = new([maxSharedConnections]int)
+		s.byNode[node] = new([maxSharedConnections]int64)
 	}
 
-	requests := s.byNode[node][:n]
-	i := slices.Index(requests, slices.Min(requests))
-	requests[i]++
+	load := s.byNode[node][:n]
+	i := slices.Index(load, slices.Min(load))
+	load[i] += bytes
 	return i + 1, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		requests[i]--
+		load[i] -= bytes
 	}
 }
 
@@ -52,14 +55,15 @@ func (c *Client) mayShareConnections() bool {
 	return c.self.MayShareConnections != nil && c.self.MayShareConnections()
 }
 
-// ChooseConnection returns the context for a small request to node. The caller must call release after the response.
-func (c *Client) ChooseConnection(ctx context.Context, node string) (_ context.Context, release func()) {
+// ChooseConnection returns the context for a small request to node, whose body has size bytes. The caller must call release
+// after the response.
+func (c *Client) ChooseConnection(ctx context.Context, node string, size int64) (_ context.Context, release func()) {
 	if !c.SharesConnections(ctx, node) {
 		return ctx, func() {}
 	}
 
 	owners := c.listRemoteOwners(c.self.Members.Ring())
-	number, release := c.shared.acquire(node, maxConnectionsPerOwner(owners))
+	number, release := c.shared.acquire(node, maxConnectionsPerOwner(owners), requestOverhead+size)
 	return peer.WithSharedConnection(ctx, number), release
 }
 

@@ -49,7 +49,7 @@ func TestOnlyAJobSharesItsConnectionsToAnotherZone(t *testing.T) {
 		"a job within its zone":  {job, "near", 0},
 		"a push to another zone": {t.Context(), "far0", 0},
 	} {
-		ctx, release := client.ChooseConnection(row.ctx, row.node)
+		ctx, release := client.ChooseConnection(row.ctx, row.node, 0)
 		release()
 
 		if got := peer.SharedConnection(ctx); got != row.want {
@@ -82,25 +82,27 @@ func TestAFailedRequestOnASharedConnectionIsRepeatedOnce(t *testing.T) {
 }
 
 func TestARequestTakesTheFirstOfTheLeastBusyConnections(t *testing.T) {
-	client := newClient(t, newZones(16), nil, true) // three connections to each
+	client := newClient(t, newZones(21), nil, true) // three connections to each
 	job := bulk.NewJobBudget().NewGroup(t.Context()).Context()
 	var numbers []int
-	choose := func(node string) (release func()) {
-		ctx, release := client.ChooseConnection(job, node)
+	choose := func(node string, size int64) (release func()) {
+		ctx, release := client.ChooseConnection(job, node, size)
 		numbers = append(numbers, peer.SharedConnection(ctx))
 		return release
 	}
 
-	choose("far0")
-	release := choose("far0")
-	choose("far0")
+	choose("far0", 0)
+	release := choose("far0", 10_000)
+	choose("far0", 0)
 	release()
-	choose("far0")
-	choose("far0")
-	choose("far0")
-	choose("far1")
+	choose("far0", 0)
+	choose("far0", 10_000)
+	for range 3 {
+		choose("far0", 0)
+	}
+	choose("far1", 0)
 
-	if want := []int{1, 2, 3, 2, 1, 2, 1}; !slices.Equal(numbers, want) {
+	if want := []int{1, 2, 3, 2, 1, 2, 3, 2, 1}; !slices.Equal(numbers, want) {
 		t.Errorf("the requests take the connections %v, want %v", numbers, want)
 	}
 }
@@ -118,8 +120,8 @@ func TestConnectionsThatAreOpenedAhead(t *testing.T) {
 		want, wantLast  int // connections, and their highest number
 	}{
 		"few blobs":             {owners: 2, blobs: 3, want: 6, wantLast: 3},
-		"many blobs":            {owners: 2, blobs: 1000, want: 48, wantLast: 24},
-		"many nodes":            {owners: 60, blobs: 1000, want: 48, wantLast: 1},
+		"many blobs":            {owners: 2, blobs: 1000, want: 64, wantLast: 32},
+		"many nodes":            {owners: 70, blobs: 1000, want: 64, wantLast: 1},
 		"few blobs, many nodes": {owners: 60, blobs: 3, want: 6, wantLast: 1},
 		"during an upgrade":     {owners: 2, blobs: 3, hasOldMember: true},
 		"no blobs":              {owners: 2},
