@@ -102,6 +102,8 @@ type Config struct {
 	// OpenLocal opens a blob only if this node's disk has it. Descriptions of images use it for
 	// configs that are too large to fetch from other nodes.
 	OpenLocal func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	// NewScratch copies r to a temporary file on this node's disk, from which a download can resume.
+	NewScratch func(ctx context.Context, r io.Reader, size int64) (Scratch, error)
 	// Inspect configures the descriptions of images.
 	Inspect inspect.Options
 
@@ -112,6 +114,9 @@ type Config struct {
 	// means one minute.
 	Idle time.Duration
 }
+
+// Scratch is a temporary file that Close deletes.
+type Scratch = transfer.Scratch
 
 // Served describes a finished request.
 type Served struct {
@@ -163,6 +168,7 @@ func New(cfg Config) (http.Handler, error) {
 		}),
 		monitoringBudget: admission.NewBudget(admission.Weight{Bytes: monitoringReserve * baseWeight, Files: monitoringReserve * filesPerRequest}),
 	}
+	s.transfers.NewScratch = cfg.NewScratch
 	s.errorPage = s.writeErrorPage
 	s.operations = openapi.Operations()
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite, maxPollsPerSite)

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"time"
 
@@ -87,7 +88,10 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		CheckFitness:     n.fitness.Check,
 		OnPull:           n.notePull,
 		OpenLocal:        n.disk.Open,
-		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
+		NewScratch: func(ctx context.Context, r io.Reader, size int64) (api.Scratch, error) {
+			return n.disk.Scratch(ctx, r, size)
+		},
+		Inspect: inspect.Options{ObserveRead: n.metrics.observeInspectRead},
 		Observe: func(s api.Served) {
 			n.shutdownDelay.observeRequest(s)
 			n.overload.observeRequest(s)

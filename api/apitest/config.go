@@ -41,6 +41,7 @@ func NewConfig(disk Disk, catalog *metadata.Catalog, authority *auth.Authority) 
 		IdleUploadBytes: func(context.Context) int64 { return 0 },
 		OnPull:          func(string, digest.Digest) {},
 		OpenLocal:       disk.Open,
+		NewScratch:      func(context.Context, io.Reader, int64) (api.Scratch, error) { return nil, oci.ErrDiskFull },
 
 		RedactedMetrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}),
 		Outcomes:        api.NewOutcomes(0, func(digest.Digest) bool { return false }),

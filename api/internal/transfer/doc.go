@@ -2,6 +2,7 @@
 //
 //	protocol.go  what the client and the node agree on
 //	window.go    the last bytes that either end has sent
+//	spill.go     the older of them, on the disk of a node that sends several responses
 //	table.go     the transfers of a node, and which of them give way
 //	transfer.go  one of them, and its changing connection
 //	streams.go   the request's body and the response, as the handler sees them

@@ -135,10 +135,14 @@ func (t *Transfer) hasFullChunk() bool {
 
 // send adds p to the response. If the connection fails, the next one gets p.
 func (t *Transfer) send(p []byte) {
-	window := t.table.shareOfWindow()
+	memory := t.table.shareOfMemory()
 	t.writing.Lock()
 	defer t.writing.Unlock()
-	t.sent.Append(p, window)
+	if t.ctx.Err() == nil { // otherwise clearSpill may have run
+		t.spilled.save(t.ctx, t.table.NewScratch, &t.sent, memory)
+	}
+	t.sent.Append(p, memory)
+
 	c := t.useCurrent()
 	if c == nil {
 		return
@@ -149,12 +153,23 @@ func (t *Transfer) send(p []byte) {
 	}
 }
 
+// canRepeatFrom reports whether the response can resume at offset. The caller holds t.writing.
+func (t *Transfer) canRepeatFrom(offset int64) bool {
+	return t.sent.Reaches(offset) || t.spilled.bridges(offset, &t.sent)
+}
+
+func (t *Transfer) clearSpill() {
+	t.writing.Lock()
+	defer t.writing.Unlock()
+	t.spilled.clear()
+}
+
 // catchUp writes what c lacks of the response. The caller holds t.writing.
 func (t *Transfer) catchUp(c *Connection) error {
 	if t.status == 0 {
 		return nil
 	}
-	if !t.sent.Reaches(c.ResponseOffset) {
+	if !t.canRepeatFrom(c.ResponseOffset) {
 		return errOutOfReach
 	}
 	if !c.hasStatus {
@@ -164,6 +179,13 @@ func (t *Transfer) catchUp(c *Connection) error {
 		c.Writer.WriteHeader(t.status)
 	}
 
+	for c.ResponseOffset < t.sent.start {
+		n, err := io.Copy(c.Writer, t.spilled.openAt(c.ResponseOffset))
+		if err != nil {
+			return err
+		}
+		c.ResponseOffset += n
+	}
 	for c.ResponseOffset < t.sent.end {
 		n, err := c.Writer.Write(t.sent.BytesAt(c.ResponseOffset))
 		if err != nil {

@@ -25,8 +25,10 @@ type Kind struct {
 // displacementTimeout is how long a request waits for the handler whose place it takes.
 const displacementTimeout = 5 * time.Second
 
-// Table holds the transfers of a node. The zero value is ready to use, and is safe for concurrent use.
+// Table holds the transfers of a node. It is safe for concurrent use.
 type Table struct {
+	NewScratch NewScratch // required
+
 	watchServer sync.Once
 
 	mu         sync.Mutex
@@ -96,8 +98,8 @@ func chooseDisplaced(others []*Transfer, r *http.Request, kind Kind, account str
 	return nil
 }
 
-// shareOfWindow returns how many bytes of its response a transfer may keep.
-func (tb *Table) shareOfWindow() int64 {
+// shareOfMemory returns how many bytes of its response a transfer may keep in memory.
+func (tb *Table) shareOfMemory() int64 {
 	tb.mu.Lock()
 	defer tb.mu.Unlock()
 	var downloads int64
@@ -106,7 +108,7 @@ func (tb *Table) shareOfWindow() int64 {
 			downloads++
 		}
 	}
-	return max(responseWindowSize/max(downloads, 1), minResponseWindowSize)
+	return max(responseWindowSize/max(downloads, 1), minResponseMemory)
 }
 
 // Find returns the transfer that r names, or nil.

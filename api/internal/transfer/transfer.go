@@ -66,6 +66,7 @@ type Transfer struct {
 	status  int        // 0 until the handler has written its header
 	header  http.Header
 	sent    Window
+	spilled spill
 }
 
 func newTransfer(r *http.Request, table *Table, id string, kind Kind, account string) *Transfer {
@@ -74,6 +75,7 @@ func newTransfer(r *http.Request, table *Table, id string, kind Kind, account st
 		finished: make(chan struct{}), attached: make(chan struct{}),
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.WithoutCancel(r.Context()))
+	context.AfterFunc(t.ctx, t.clearSpill)
 	return t
 }
 
@@ -130,7 +132,7 @@ func (t *Transfer) attachAndCatchUp(c *Connection) (release func(), _ error) {
 	switch {
 	case t.isFinished() && t.err != nil && t.status != 0:
 		return nil, errCutShort
-	case c.BodyOffset < 0, c.BodyOffset > t.Received(), !t.sent.Reaches(c.ResponseOffset):
+	case c.BodyOffset < 0, c.BodyOffset > t.Received(), !t.canRepeatFrom(c.ResponseOffset):
 		return nil, errOutOfReach
 	}
 
