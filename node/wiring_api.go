@@ -89,7 +89,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		OnPull:           n.notePull,
 		OpenLocal:        n.disk.Open,
 		NewScratch: func(ctx context.Context, r io.Reader, size int64) (api.Scratch, error) {
-			return n.disk.Scratch(ctx, r, size)
+			return n.disk.OptionalScratch(ctx, r, size)
 		},
 		Inspect: inspect.Options{ObserveRead: n.metrics.observeInspectRead},
 		Observe: func(s api.Served) {

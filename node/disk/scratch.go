@@ -38,6 +38,22 @@ func (s *Store) Scratch(ctx context.Context, r io.Reader, limit int64) (Scratch,
 	return f, nil
 }
 
+// optionalScratchDivisor gives the share of Room that one optional scratch file may take.
+const optionalScratchDivisor = 256
+
+// OptionalScratch is Scratch for bytes that its caller can do without. It returns ErrDiskFull unless there is ample room,
+// so that such files never fill a disk, or evict a cached blob.
+func (s *Store) OptionalScratch(ctx context.Context, r io.Reader, limit int64) (Scratch, error) {
+	room, err := s.Room()
+	if err != nil {
+		return nil, err
+	}
+	if limit > room/optionalScratchDivisor {
+		return nil, oci.ErrDiskFull
+	}
+	return s.Scratch(ctx, r, limit)
+}
+
 func (s *Store) writeScratchFile(ctx context.Context, r io.Reader, limit int64) (*scratchFile, error) {
 	s.makeRoomForScratch(ctx, smallBufferSize)
 	if err := s.checkWritable(-1); err != nil {

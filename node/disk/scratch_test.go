@@ -29,6 +29,21 @@ func TestScratch(t *testing.T) {
 	wantFiles(t, s, 0)
 }
 
+func TestAnOptionalScratchFileNeedsAmpleRoom(t *testing.T) {
+	s := newStore(t, Config{Capacity: 64 * mib})
+	room, err := s.Room()
+	must(t, err)
+	largest := room / optionalScratchDivisor
+	b, _ := content(int(largest))
+
+	if _, err := s.OptionalScratch(t.Context(), bytes.NewReader(b), largest+1); !errors.Is(err, oci.ErrDiskFull) {
+		t.Errorf("a file of %d bytes in a room of %d gives %v, want a full disk", largest+1, room, err)
+	}
+	f, err := s.OptionalScratch(t.Context(), bytes.NewReader(b), largest)
+	must(t, err)
+	must(t, f.Close())
+}
+
 func TestScratchOfNothing(t *testing.T) {
 	f, err := newStore(t, Config{}).Scratch(t.Context(), bytes.NewReader(nil), 0)
 	must(t, err)

@@ -14,7 +14,8 @@ const (
 	// responseWindowSize is how many bytes a node can send again. It exceeds what Linux buffers for a connection through a
 	// proxy: 32 MiB for receiving, and 4 MiB at each sender.
 	responseWindowSize = 48 << 20
-	// The responses of a node share that much memory, but each has at least minResponseMemory. The disk has the rest.
+	// The responses of a node share responseWindowSize bytes of memory, but each has at least minResponseMemory. The
+	// disk has the rest.
 	minResponseMemory = 16 << 20
 
 	// An ID must be too long to guess.
