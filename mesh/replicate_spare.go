@@ -39,7 +39,7 @@ func (c *confirmation) planSpareCopies(ctx context.Context) *spareCopies {
 	}
 }
 
-// listConfirmingZones returns the other zones of which each would complete the quorum, with a copy on a shared connection.
+// listConfirmingZones returns the other zones whose copy takes a shared connection, and would complete the quorum alone.
 func (c *confirmation) listConfirmingZones(ctx context.Context) (zones []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +81,8 @@ func (p *placement) awaitTurn(ctx context.Context, zone string) (isAwaited func(
 	case <-ctx.Done():
 	}
 
-	// The copy keeps its priority for a while. Without, it would take two round trips, and fall behind in a long job.
+	// The copy keeps its priority for a while. As background work, it would take two round trips, and fall behind
+	// in a long job.
 	deadline := time.Now().Add(delay)
 	isAwaited = func() bool { return p.isPushWaitingForRemote() || time.Now().Before(deadline) }
 	return isAwaited, func() {}

@@ -182,6 +182,7 @@ func (b *Bundle) FindExternalLayers(ctx context.Context, atSite []digest.Digest)
 
 // FindImageOf returns the name of the first image that needs a blob of SuppliedBlobs, or "" if none does.
 func (b *Bundle) FindImageOf(ctx context.Context, blob digest.Digest) string {
+	ctx = context.WithoutCancel(ctx) // the name is for errors, among them that of ctx
 	for _, image := range b.List.Images {
 		content, _ := CollectContent(ctx, b, image) // an image that cannot be read names no blob
 		content.dropIfBlocked(b.List)
