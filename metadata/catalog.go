@@ -57,6 +57,7 @@ type Catalog struct {
 	standingCheckDue chan struct{} // capacity 1; wakes syncMemberConfigLoop
 	reconcileDue     chan struct{} // capacity 1; wakes reconcileLoop
 
+	ledUntil    atomic.Pointer[time.Time]    // when this node's last lead ended; nil if it has had none
 	abandonedAt atomic.Pointer[time.Time]    // when this node last gave up the lead without a successor; nil if never
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
 	resync      atomic.Pointer[resyncMarker] // non-nil during a resync

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/flotilla-registry/flotilla/internal/test/simnet"
 )
 
@@ -72,6 +74,32 @@ func TestElectionTimeoutRecovers(t *testing.T) {
 		n.observeAppend(time.Millisecond)
 		if got := n.raft.ReloadableConfig().ElectionTimeout; got != quick.Election {
 			t.Errorf("after a fast append: %v", got)
+		}
+	})
+}
+
+// Raft shows the new state first, and only later sets the time of its last contact. A write that looked in between would fail.
+func TestALeaderThatStepsDownWaitsForTheElection(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		m := newSettledMesh(t, 3, 3)
+		leader, successor := m.leader(), votingFollower(m)
+		time.Sleep(2 * leader.leaderWaitTimeout())
+
+		givesUp := make(chan bool, 1)
+		observer := raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+			if o.Data == raft.Follower {
+				givesUp <- leader.isElectionOverdue() || leader.isLeaderUnreachable()
+			}
+			return false
+		})
+		leader.raft.RegisterObserver(observer)
+		defer leader.raft.DeregisterObserver(observer)
+
+		must(t, leader.transferLeadership(t.Context(), []string{successor.id}))
+
+		if <-givesUp {
+			t.Error("right after a handover, reads or writes give up on finding a leader")
 		}
 	})
 }

@@ -188,6 +188,7 @@ func (c *Catalog) startRaft(stores raftStores) error {
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch data := o.Data.(type) {
 		case raft.LeaderObservation:
+			c.noteEndOfLead()
 			c.leaderWatchers.Notify(string(data.LeaderID))
 			c.logLeaderChange(string(data.LeaderID))
 			backoff.Wake(c.reconcileDue)

@@ -141,15 +141,30 @@ func (c *Catalog) isLeaderUnreachable() bool { return c.isLeaderSilentFor(c.lead
 
 // isLeaderSilentFor reports whether this node has had no contact with a leader for longer than limit.
 func (c *Catalog) isLeaderSilentFor(limit time.Duration) bool {
+	if c.raft.State() == raft.Leader { // first, because the times below are set before the state changes
+		return false
+	}
+
 	c.readState.Lock()
 	heard := c.readState.lastConfirmed
 	c.readState.Unlock()
+	if ledUntil := c.ledUntil.Load(); ledUntil != nil && ledUntil.After(heard) {
+		heard = *ledUntil
+	}
 	for _, at := range []time.Time{c.openedAt, c.raft.LastContact()} {
 		if at.After(heard) {
 			heard = at
 		}
 	}
-	return c.raft.State() != raft.Leader && time.Since(heard) > limit
+	return time.Since(heard) > limit
+}
+
+// noteEndOfLead must precede the notification of each change of the leader. Raft counts its own lead as a contact too, but
+// only after it has shown that it no longer leads.
+func (c *Catalog) noteEndOfLead() {
+	if c.leaderWatchers.LastLeader() == c.cfg.ID {
+		c.ledUntil.Store(new(time.Now()))
+	}
 }
 
 // unconfirmedReadError returns the error for a read that could not catch up with the leader. If cause says
