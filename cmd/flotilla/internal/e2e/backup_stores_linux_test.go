@@ -219,6 +219,9 @@ func (b *backupBench) rcloneLocation() string {
 func (b *backupBench) hasPartialUpload() bool {
 	if b.bucket == nil {
 		files, err := os.ReadDir(filepath.Join(b.location, "tmp"))
+		if os.IsNotExist(err) { // a backup begins by replacing the folder
+			return false
+		}
 		b.check(err)
 		return len(files) > 0
 	}
