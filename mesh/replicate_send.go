@@ -366,7 +366,7 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		return relayed, err
 	}
 
-	isAwaited, finishTurn := p.awaitTurn(ctx, n.Zone)
+	isAwaited, finishTurn := p.scheduleCopy(ctx, n.Zone)
 	defer finishTurn()
 
 	waiter := &linkqueue.Copy{IsAwaited: isAwaited, IsRepair: p.isRepair, Size: p.size}

@@ -64,9 +64,9 @@ func (p *placement) sharesConnection(ctx context.Context, n ring.Node) bool {
 	return p.size > 0 && p.size <= download.TinyBlobSize && p.b.peers.SharesConnections(ctx, n.ID)
 }
 
-// awaitTurn holds a spare copy for zone back until the first copy has ended, or is late. isAwaited reports whether the copy
-// has the priority of one that a push waits for. The caller must call finish when the copy has ended.
-func (p *placement) awaitTurn(ctx context.Context, zone string) (isAwaited func() bool, finish func()) {
+// scheduleCopy holds a spare copy for zone back until the first copy has ended, or is late. isAwaited reports whether the
+// copy has the priority of one that a push waits for. The caller must call finish when the copy has ended.
+func (p *placement) scheduleCopy(ctx context.Context, zone string) (isAwaited func() bool, finish func()) {
 	switch {
 	case p.spares == nil:
 		return p.isPushWaitingForRemote, func() {}

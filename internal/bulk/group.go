@@ -24,21 +24,21 @@ func ManifestShare(size int64) int64 { return 4 * size }
 
 // Budget limits the number and the memory of transfers. Its copies share the limits.
 type Budget struct {
-	free      *semaphore.Weighted // in bytes
-	memory    int64
-	minShare  int64 // what the smallest transfer takes of free, which limits their number
-	minWindow int64 // bytes that Group.Store always lets be under way
+	free        *semaphore.Weighted // in bytes
+	memory      int64
+	minShare    int64 // what the smallest transfer takes of free, which limits their number
+	windowFloor int64 // see pace.floor
 }
 
 // NewBudget returns a budget of memory bytes for at most maxTransfers at once.
 func NewBudget(memory, maxTransfers int64) Budget {
-	return Budget{free: semaphore.NewWeighted(memory), memory: memory, minShare: memory / maxTransfers, minWindow: minWindow}
+	return Budget{free: semaphore.NewWeighted(memory), memory: memory, minShare: memory / maxTransfers}
 }
 
 // NewJobBudget returns a budget of Memory and MaxTransfers.
 func NewJobBudget() Budget {
 	b := NewBudget(Memory, MaxTransfers)
-	b.minWindow = minJobWindow
+	b.windowFloor = minJobWindow
 	return b
 }
 
@@ -57,7 +57,7 @@ type Group struct {
 // NewGroup returns a group whose transfers end with ctx.
 func (b Budget) NewGroup(ctx context.Context) *Group {
 	running, ctx := errgroup.WithContext(context.WithValue(ctx, inGroupKey{}, true))
-	return &Group{budget: b, ctx: ctx, running: running, backlog: newBacklog(b.minWindow)}
+	return &Group{budget: b, ctx: ctx, running: running, backlog: newBacklog(b.windowFloor)}
 }
 
 type inGroupKey struct{}

@@ -18,6 +18,7 @@ const (
 // pace estimates how many bytes are transferred within paceHorizon. With that many under way, their number doubles
 // in each round trip until the link is full. The zero value is ready to use.
 type pace struct {
+	floor int64   // the least window, where that is above minWindow
 	bytes float64 // of finished transfers, decayed until asOf
 	asOf  time.Time
 }
@@ -34,4 +35,4 @@ func (p *pace) decayed() float64 {
 }
 
 // window returns how many bytes may be under way.
-func (p *pace) window() int64 { return minWindow + int64(p.decayed()) }
+func (p *pace) window() int64 { return max(p.floor, minWindow+int64(p.decayed())) }

@@ -82,16 +82,14 @@ func (g *Group) stream(content io.Reader, store func(context.Context, io.Reader)
 
 // backlog counts the bytes that were read, and are not stored yet.
 type backlog struct {
-	minWindow int64
-
 	mu       sync.Mutex
 	finished sync.Cond
 	bytes    int64 // too low for a moment if a transfer ends before add
 	pace     pace
 }
 
-func newBacklog(minWindow int64) *backlog {
-	b := &backlog{minWindow: minWindow}
+func newBacklog(windowFloor int64) *backlog {
+	b := &backlog{pace: pace{floor: windowFloor}}
 	b.finished.L = &b.mu
 	return b
 }
@@ -100,7 +98,7 @@ func newBacklog(minWindow int64) *backlog {
 func (b *backlog) awaitRoom() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for b.bytes >= max(b.pace.window(), b.minWindow) {
+	for b.bytes >= b.pace.window() {
 		b.finished.Wait()
 	}
 }

@@ -59,8 +59,8 @@ func (s *spill) save(ctx context.Context, newScratch NewScratch, w *Window, keep
 	}
 }
 
-// bridges reports whether the spill has the bytes from offset up to those of w.
-func (s *spill) bridges(offset int64, w *Window) bool {
+// reachesWindowFrom reports whether the spill has the bytes from offset up to those of w.
+func (s *spill) reachesWindowFrom(offset int64, w *Window) bool {
 	return s.start() <= offset && offset < w.start && w.start <= s.end
 }
 

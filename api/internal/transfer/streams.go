@@ -155,7 +155,7 @@ func (t *Transfer) send(p []byte) {
 
 // canRepeatFrom reports whether the response can resume at offset. The caller holds t.writing.
 func (t *Transfer) canRepeatFrom(offset int64) bool {
-	return t.sent.Reaches(offset) || t.spilled.bridges(offset, &t.sent)
+	return t.sent.Reaches(offset) || t.spilled.reachesWindowFrom(offset, &t.sent)
 }
 
 func (t *Transfer) clearSpill() {
