@@ -20,7 +20,7 @@ declare -A recipes=(
   [chunked]=none  # the same; zstd:chunked has the best level, which needs too much memory and differs between versions
   [libzstd]=none  # the zstd program
   [level9]=none   # podman, buildah and skopeo, if told to; versions of their encoder differ at this level, and so does Go's from 1.27 on
-  [estargz]=none  # BuildKit, if told to
+  [estargz]=klauspost/6 # BuildKit, if told to, and if it was built with Go 1.27 or later
 )
 
 # samples makes what the builders pack, a few MiB of text and programs: $work/sample.tar, and a build in $work/sample.
