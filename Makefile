@@ -335,7 +335,7 @@ release-check: ## run the slow checks that .ci/run leaves out or shortens, excep
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"
-	@rm -rf .cache/source && git clone -q . .cache/source
+	@rm -rf .cache/source && git -c advice.detachedHead=false clone -q . .cache/source
 	@cd .cache/source/deploy/package && CGO_ENABLED=0 GOFLAGS=-trimpath go test . && CGO_ENABLED=0 GOFLAGS=-trimpath go run . -out '$(CURDIR)/bin/packages' $(if $(PACKAGE_PLATFORMS),-platforms '$(PACKAGE_PLATFORMS)')
 	@rm -rf .cache/source
 	@echo "packages: $$(wc -l <bin/packages/SHA256SUMS) files and an image in bin/packages"
