@@ -62,11 +62,15 @@ upgrade_each_release() {
   for release in "${releases[@]}"; do
     build_commit "$release" "$work/$release"
     spawn "$release" env RELEASES="$release" RELEASED="$work/$release" FLOTILLA="$flotilla" UPGRADE_HASTY="$hasty" \
-      UPGRADE_UPSTREAMS="$fake_registry" UPGRADE_S3="$fake_s3" UPGRADE_FIRST_PORT=$((first_port += 200)) "$0"
+      UPGRADE_UPSTREAMS="$fake_registry" UPGRADE_S3="$fake_s3" UPGRADE_FIRST_PORT=$((first_port += 200)) \
+      UPGRADE_PASSED="$work/$release.passed" "$0"
   done
   for release in "${releases[@]}"; do
-    wait "${pid[$release]}" || failed=$((failed + 1))
+    # A file has the result, because bash can forget the status of a run that ended while the later releases were built.
+    wait "${pid[$release]}" 2>/dev/null || true
     unset "pid[$release]"
+    [[ -e $work/$release.passed ]] || failed=$((failed + 1))
+
     say "== from $release"
     cat "$work/$release.log"
   done
@@ -74,6 +78,8 @@ upgrade_each_release() {
   ((failed == 0))
 }
 
+passed_file=${UPGRADE_PASSED:-$work/passed}
+unset UPGRADE_PASSED # the runs that this one starts must not report for it
 last_release=${releases[-1]}
 [[ ${RELEASES:-} != oldest-and-newest ]] || RELEASES="${releases[0]} $last_release"
 read -ra releases <<<"${RELEASES:-${releases[*]/d33b5de/}}" # 0.5.0 has the level of 0.6.0
@@ -105,4 +111,4 @@ else
 fi
 
 say "upgrade: $passed passed, $failed failed in $SECONDS s"
-((failed == 0))
+((failed == 0)) && touch "$passed_file"
