@@ -227,7 +227,12 @@ guide_upgrading() {
   run_where_printed "$(find_block "$page" '^flotilla backup')"
   "${push[@]}" "oci:$work/busybox:v1" docker://registry.example/pos/till:stable
   run_page "$page" '## Sites' '### After the level has risen'
-  for name in "${registry[@]}"; do check_pull workstation "$name.example/pos/till:stable" alpine --src-creds "$login"; done
+
+  # Two nodes suffice for the restore, so the third may still be joining.
+  for name in "${registry[@]}"; do
+    await 30 on "$name" curl -skf https://127.0.0.1/readyz
+    check_pull workstation "$name.example/pos/till:stable" alpine --src-creds "$login"
+  done
 }
 
 # start_two_zones: starts a mesh of "flotilla init" with "survive zone", whose zone a has the quorum.
