@@ -164,7 +164,7 @@ case_moved_tag() {
 }
 
 time_moved_tag() {
-  local shop size=$((${EDGE_MIB:-4} << 20)) took bound down verdict
+  local shop size=$((${EDGE_MIB:-4} << 20)) took bound down
   prepare_image pos/till 3 "$size"
   for shop in "${shops[@]}"; do : >"$work/watch-$shop.log" && spawn "watch-$shop" watch_tag "$shop"; done
   sleep 2 # the centre evaluates its pins once a second at most, and has just done so for the tag of the preparation
@@ -174,9 +174,8 @@ time_moved_tag() {
     link_set "${link_kinds[shop]}"
     took=$(awk -v from="$moved_at" '{ printf "%.1f", $1 - from }' "$work/watch-$shop.log")
     bound=$(awk -v b="$size" -v kbit="$down" 'BEGIN { printf "%.1f", 1.15 * b * 8 / kbit / 1000 + 5 }')
-    verdict=$(judge_named_goal "edge/moved_tag/${link_kinds[shop]}" "$took" '<=' "$bound") || misses+=("shop-$shop is complete in time")
-    say "  shop-$shop, ${link_kinds[shop]}: complete after ${took:-more than 180} s, with a goal of $bound ($verdict);" \
-      "$(ratio "$(sent_to "$shop")" "$size") times the bytes"
+    say "  shop-$shop, ${link_kinds[shop]}: complete after ${took:-more than 180} s, with a goal of $bound; $(ratio "$(sent_to "$shop")" "$size") times the bytes"
+    expect "shop-$shop is complete in time" judge_goal "$took" '<=' "$bound"
   done
   expect "where --site counts all shops" centre where pos/till:stable --site 'shop-*' --wait 30s
   for shop in "${shops[@]}"; do expect_complete 1 "$shop" pos/till; done
