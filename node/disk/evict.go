@@ -422,9 +422,14 @@ func (s *Store) Pressure() (p Pressure) {
 	if err != nil {
 		return p
 	}
-	if s.evictions.isBelowFloor.Load() {
-		p.BelowFloor = max(-r.aboveFloor, 0)
+
+	// A shortage that begins after room was seen is a new one, and counts only once an eviction has been tried for it.
+	if r.aboveFloor >= 0 {
+		s.evictions.isBelowFloor.Store(false)
+	} else if s.evictions.isBelowFloor.Load() {
+		p.BelowFloor = -r.aboveFloor
 	}
+
 	if last := s.evictions.lastRefusal.Load(); last != nil && time.Since(last.at) < refusalTTL && r.writable() < last.bytes {
 		p.Refused = last.bytes
 	}

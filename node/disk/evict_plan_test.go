@@ -422,6 +422,31 @@ func TestPeriodicCheckEvictsForEachLimitThatIsPassed(t *testing.T) {
 	}
 }
 
+func TestPressureReportsANewShortageOnlyAfterAnEviction(t *testing.T) {
+	const floor = 1000 * mib
+	runFakeDisk(t, "below the floor twice", Config{MinFree: floor}, func(t *testing.T, d *fakeDisk) {
+		check := func(step string, want int64) {
+			t.Helper()
+			if got := d.Pressure().BelowFloor; got != want {
+				t.Errorf("%s: %d bytes below the floor, want %d", step, got, want)
+			}
+		}
+
+		d.setFree(floor - 1)
+		d.loop.maintainFreeSpace(t.Context())
+		check("after a futile eviction", 1)
+
+		d.setFree(floor)
+		check("at the floor", 0)
+
+		d.setFree(floor - 2)
+		check("below it again", 0)
+
+		d.loop.maintainFreeSpace(t.Context())
+		check("after the next periodic check", 2)
+	})
+}
+
 func TestEvictionWaitsForSpaceThatIsNotReleased(t *testing.T) {
 	const tolerance, free = 256 << 10, 10 * mib
 	for _, row := range []struct {
