@@ -52,7 +52,7 @@ case_three_zones() {
   run bucket save
   evict app:v1 app:v2
   await_health
-  expect 0 'as stated' run status
+  expect 0 'is declared to survive' run status
   check_loss_of_first_node
 }
 
