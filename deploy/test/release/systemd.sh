@@ -189,7 +189,8 @@ upgrade_fleet() {
 # install_package FORMAT FOLDER [old]: installs without a terminal. With "old", it uses the command of upgrading.md for going back.
 install_package() {
   local command
-  cp "$2"/flotilla*64."$1" "$lab/a/home/flotilla${3:+-$3}.$1"
+  local -A architecture=([deb]=amd64 [rpm]=x86_64)
+  cp "$2"/flotilla*"${architecture[$1]}.$1" "$lab/a/home/flotilla${3:+-$3}.$1"
   case $1-${3:-} in
     deb-) command=$(grep -m 1 '^apt install .* ./flotilla.deb' "$root/$upgrading") ;;
     deb-old) command=$(grep '^apt install .* ./flotilla-old.deb' "$root/$upgrading") ;;
