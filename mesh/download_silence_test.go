@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -151,6 +152,61 @@ func TestStrandedDownload(t *testing.T) {
 			if _, err := io.Copy(io.Discard, running); err == nil || !strings.Contains(err.Error(), "push the image again") {
 				t.Errorf("the running pull: %v", err)
 			}
+		})
+	}
+}
+
+// The nodes of a zone take turns to search for the rest of a blob, and each must still notice that no node has it.
+func TestStrandedDownloadsOfSeveralNodesEndInTime(t *testing.T) {
+	t.Parallel()
+	patience := mesh.Patience{Link: 30 * time.Second, Persist: 5 * time.Minute}
+	// A node first waits for its neighbour or another zone, and then for the holder to return.
+	limit := 3 * patience.Link
+
+	for _, zones := range [][]string{
+		{"a", "a", "b"},
+		{"a", "a", "a"},
+		append(slices.Repeat([]string{"a"}, 16), "b"),
+		{"a", "a", "b", "b", "c"},
+	} {
+		t.Run(strings.Join(zones, ","), func(t *testing.T) {
+			t.Parallel()
+			// Minutes pass.
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newCluster(t, option{replicas: 2, patience: patience}, zones...)
+				holder, pullers := c.nodes[len(zones)-1], c.nodes[:len(zones)-1]
+				content, d := contentFor(t, 300_000, func(digest.Digest) bool { return true })
+				holder.hold(t, content)
+				holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					next.ServeHTTP(&gatedWriter{w, 100_000, c.over}, r)
+				})
+
+				var pulls []io.Reader
+				for _, p := range pullers {
+					f, _, err := p.blobs.Open(t.Context(), d)
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer f.Close()
+					if _, err := io.ReadFull(f, make([]byte, 1000)); err != nil {
+						t.Fatal(err)
+					}
+					pulls = append(pulls, f)
+				}
+				synctest.Wait()
+
+				holder.kill()
+				c.setDown(holder, true)
+				diedAt := time.Now()
+
+				for i, pull := range pulls {
+					_, err := io.Copy(io.Discard, pull)
+					took := time.Since(diedAt)
+					if err == nil || !strings.Contains(err.Error(), "push the image again") || took > limit {
+						t.Errorf("the pull at node %d ended after %s with %v; want the lack of a holder within %s", i, took, err, limit)
+					}
+				}
+			})
 		})
 	}
 }

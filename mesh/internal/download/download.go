@@ -40,6 +40,9 @@ type download struct {
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
+	isWaitingForZone bool      // the last round asked no member, see errWaitForZone
+	membersAskedAt   time.Time // when the search began, or recordFailedRound last had the members' answers
+
 	isMetered          bool  // every byte from the upstream counts, see FetchState
 	isFromRemoteCentre bool  // see FetchState
 	upstreamErr        error // the last error from the upstream
@@ -149,6 +152,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 	if off > dl.maxOffset {
 		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.svc.self.Timeouts.Persist)
 	}
+	dl.membersAskedAt = time.Now()
 	pauses := backoff.Exponential{First: dl.svc.self.Timeouts.Pause, Max: 16 * dl.svc.self.Timeouts.Pause}
 	for pause, began := pauses.First, time.Now(); ; pause = pauses.Next(pause) {
 		if err := dl.fetcher.Load().checkNotEnded(); err != nil {
@@ -172,7 +176,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			}
 			return nil, 0, oci.ErrUnavailable.Because("the nodes disagree about the size of the blob")
 		}
-		if err := dl.recordFailedRound(); err != nil {
+		if err := dl.recordFailedRound(ctx, off); err != nil {
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
@@ -197,7 +201,8 @@ var errNoSource = errors.New("no node serves it")
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if dl.storesCopy() {
 		body, err := dl.openFromNeighbour(ctx, off)
-		if err == nil || errors.Is(err, errNoReader) || (errors.Is(err, errWaitForZone) && dl.size >= 0) {
+		dl.isWaitingForZone = errors.Is(err, errWaitForZone) && dl.size >= 0
+		if err == nil || errors.Is(err, errNoReader) || dl.isWaitingForZone {
 			return body, err
 		}
 	}

@@ -88,7 +88,18 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 // A holder may be restarting, or behind a link that is down for a moment, so the download waits for
 // Patience.Link. It waits as long as for any source if half of the members seem down, because then
 // this node may be the one that is cut off.
-func (dl *download) recordFailedRound() error {
+func (dl *download) recordFailedRound(ctx context.Context, off int64) error {
+	// The nodes of a zone take turns to search. A round between two turns proves nothing, so it must not restart the
+	// timeout. Among many nodes a turn comes rarely, so a waiting node also asks by itself, without fetching anything.
+	if dl.isWaitingForZone {
+		isProbeDue := time.Since(dl.membersAskedAt) >= dl.svc.self.Timeouts.Link/2
+		if !isProbeDue || !dl.dependsOnMembers() {
+			return nil
+		}
+		dl.findHolder(ctx, dl.svc.listOtherLiveMembers(), off)
+	}
+	dl.membersAskedAt = time.Now()
+
 	nodes := dl.svc.self.Members.Ring().Nodes()
 	down := 0
 	isStranded := !dl.isImport()
@@ -119,6 +130,16 @@ func (dl *download) recordFailedRound() error {
 		return dl.svc.explainStranding(dl.digest)
 	}
 	return nil
+}
+
+// listOtherLiveMembers returns the IDs of the members that gossip sees as up, except this node.
+func (svc *Service) listOtherLiveMembers() (ids []string) {
+	for _, n := range svc.self.Members.Ring().Nodes() {
+		if n.ID != svc.self.ID && !n.Down {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
 }
 
 // dependsOnMembers reports whether it is pointless to wait for the bucket or an upstream. The bucket denies only an object

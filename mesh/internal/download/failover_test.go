@@ -70,12 +70,50 @@ func TestDownloadGivesUpOnceNoLiveNodeHasTheRest(t *testing.T) {
 			}
 
 			began := time.Now()
-			err := dl.recordFailedRound()
-			for ; err == nil && time.Since(began) < timeouts.Persist; err = dl.recordFailedRound() {
+			err := dl.recordFailedRound(t.Context(), 4)
+			for ; err == nil && time.Since(began) < timeouts.Persist; err = dl.recordFailedRound(t.Context(), 4) {
 				time.Sleep(time.Second)
 			}
 			if err != row.wantErr || (err != nil && time.Since(began) != row.wantTime) {
 				t.Errorf("after %v of failed rounds: %v; want %v after %v", time.Since(began), err, row.wantErr, row.wantTime)
+			}
+		})
+	}
+}
+
+func TestDownloadThatWaitsForItsZoneAsksTheMembersNowAndThen(t *testing.T) {
+	timeouts := peers.WithDefaults(peers.Patience{})
+	down := fakeMember{Node: ring.Node{ID: "down", Down: true}, err: peerstest.ErrRefused}
+	for _, row := range []struct {
+		name     string
+		other    fakeMember
+		isSaved  bool
+		wantTime time.Duration // 0 if the download waits for as long as for any source
+	}{
+		{name: "the other denies", other: fakeMember{Node: named("other")}, wantTime: timeouts.Link/2 + timeouts.Link},
+		{name: "the other has the blob", other: fakeMember{Node: named("other"), blob: goodCopy}},
+		{name: "the other fails", other: fakeMember{Node: named("other"), err: oci.ErrUnavailable}},
+		{name: "the bucket has the blob", other: fakeMember{Node: named("other")}, isSaved: true},
+	} {
+		runSimulated(t, row.name, func(t *testing.T) {
+			m := newFakeMesh(t, row.other, down)
+			m.object.isSaved = row.isSaved
+			m.reconciler = reconcile.New(reconcile.Config{Self: m.self, Catalog: oneBlobCatalog{}, Mirror: oneBlobCatalog{}})
+			dl := m.newDownload(blobDigest, purpose{kind: forClient})
+			dl.isWaitingForZone = true
+			began := time.Now()
+			dl.membersAskedAt = began
+
+			var endedAfter time.Duration
+			for endedAfter == 0 && time.Since(began) < timeouts.Persist {
+				time.Sleep(time.Second)
+				clear(dl.denied)
+				if dl.recordFailedRound(t.Context(), 4) != nil {
+					endedAfter = time.Since(began)
+				}
+			}
+			if endedAfter != row.wantTime {
+				t.Errorf("the waiting download gave up after %v; want %v", endedAfter, row.wantTime)
 			}
 		})
 	}

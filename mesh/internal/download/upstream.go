@@ -90,12 +90,7 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 	if !dl.resumesImport || dl.requestEnd > 0 {
 		return nil, errNoSource
 	}
-	var ids []string
-	for _, n := range dl.svc.self.Members.Ring().Nodes() {
-		if n.ID != dl.svc.self.ID && !n.Down && !dl.svc.peers.IsUnresponsive(n.ID) {
-			ids = append(ids, n.ID)
-		}
-	}
+	ids := slices.DeleteFunc(dl.svc.listOtherLiveMembers(), dl.svc.peers.IsUnresponsive)
 	asking, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
 	id, ok := dl.findHolder(asking, ids, off)
 	cancel()
