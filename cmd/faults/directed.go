@@ -223,6 +223,10 @@ func lostAnswer(ctx context.Context, w *world, _ options) error {
 	return c.read(ctx, third, repo, tag)
 }
 
+// refusalTimeout is how long a node may hold a pull that it cannot serve. It tries twice, and waits up to a minute for the
+// holder each time.
+const refusalTimeout = 3 * time.Minute
+
 // badCopy: of two copies one is bad, and the other out of reach. Then there is
 // nothing to serve, and nothing to store; and once the good one is in reach again,
 // it is found.
@@ -253,8 +257,14 @@ func badCopy(ctx context.Context, w *world, _ options) error {
 			return err
 		}
 		each(rest, []*image{i}, func(n *rig.Node, i *image) {
-			if w.pull(ctx, n, i) == nil {
+			pulling, cancel := context.WithTimeout(ctx, refusalTimeout)
+			defer cancel()
+
+			switch err := w.pull(pulling, n, i); {
+			case err == nil:
 				w.fail("wrong bytes", "%s serves %s, of which it can reach no good copy", n.Name, d)
+			case errors.Is(err, context.DeadlineExceeded):
+				w.fail("served", "%s holds a pull of %s for %s, although it can reach no good copy", n.Name, d, refusalTimeout)
 			}
 		})
 		if err := w.rig.Mend(ctx); err != nil {
