@@ -39,7 +39,7 @@ flags=() with='' parallel=8 packages_at_once=3
 # These never run with the race detector: it changes the use of memory, and brings the largest transaction near its timeout.
 unraced='^(TestMemoryOfDeltas|TestUndeleteInSeveralTransactions)'
 # These spend their time in parsers, encoders, large catalogues or whole nodes, and take many times as long with the detector.
-slow_with_race='/(house|puller|recode|delta|state|retention|broken|deletion)$'
+slow_with_race='/(house|puller|recode|delta|state|retention|broken|deletion|mesh|e2e)$'
 if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
