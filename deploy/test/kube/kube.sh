@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Helm chart on a real Kubernetes, whose machines are namespaces of this host without a route to the outside, and
-# uses it as people do. README.md in this folder lists the variables.
+# uses it as people do. deploy/test/README.md lists the variables.
 #
 #   kube.sh [CASE...]        runs these cases, or all; with KEEP=1 the cluster stays, and the next run uses it
 #   kube.sh run COMMAND...   runs kubectl, helm or another command in the network of a cluster that was kept
