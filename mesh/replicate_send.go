@@ -366,8 +366,8 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		return relayed, err
 	}
 
-	isAwaited, finishTurn := p.scheduleCopy(ctx, n.Zone)
-	defer finishTurn()
+	isAwaited, finish := p.scheduleCopy(ctx, n.Zone)
+	defer finish()
 
 	waiter := &linkqueue.Copy{IsAwaited: isAwaited, IsRepair: p.isRepair, Size: p.size}
 	waiter.SharesConnection = p.sharesConnection(ctx, n)
