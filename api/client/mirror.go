@@ -94,7 +94,7 @@ func (c *Client) RemoveSync(ctx context.Context, repo string) (admin.SyncChange,
 	return callJSON[admin.SyncChange](ctx, c, request{method: http.MethodDelete, path: syncsPath, query: url.Values{"repo": {repo}}})
 }
 
-// RunSync starts the sync with this Repo now, unless it is running. It does not wait for the end.
+// RunSync starts the sync with this Repo now or, if it is running, again after that run. It does not wait for the end.
 func (c *Client) RunSync(ctx context.Context, repo string) error {
 	return c.callNoResult(ctx, request{method: http.MethodPost, path: syncsPath + "/run", query: url.Values{"repo": {repo}}})
 }

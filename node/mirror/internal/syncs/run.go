@@ -44,6 +44,10 @@ type Run struct {
 	// not stop it.
 	isScheduled bool
 
+	// The Scheduler's lock guards these two.
+	isRepeatRequested bool // an operator has asked for a run since this one began
+	hasEnded          bool // a request now starts a run by itself
+
 	checkedVersion atomic.Uint64 // settings version at which the sync was last found unchanged
 
 	statusMu  sync.Mutex              // guards the fields below

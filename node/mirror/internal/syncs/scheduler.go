@@ -122,7 +122,7 @@ func (s *Scheduler) StartDue(ctx context.Context) {
 			continue
 		}
 		if isCoordinator, _ := s.isCoordinatorOf(ctx, u); isCoordinator {
-			if err := s.startRun(ctx, p, u); err != nil {
+			if err := s.startRun(ctx, p, u, bySchedule); err != nil {
 				s.cfg.Log.Warn("a sync could not begin", "repositories", p.Repo, "error", err)
 			}
 		}
@@ -166,9 +166,17 @@ func (s *Scheduler) isCoordinatorOf(ctx context.Context, u *upstreams.Upstream) 
 	return false, true
 }
 
-// startRun runs a sync in the background, unless this revision of it is running. A run of an
-// earlier revision is stopped.
-func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream) error {
+// trigger says why a run is started.
+type trigger int
+
+const (
+	bySchedule trigger = iota
+	byRequest
+)
+
+// startRun runs a sync in the background, and stops a run of an earlier revision. A run of this revision goes on. It may
+// have listed the upstream's tags before a request, so another run then follows it.
+func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream, why trigger) error {
 	r := &Run{Plan: p, Upstream: u, store: s.store, summarize: s.cfg.SummarizeError, isScheduled: p.hours.contains(time.Now())}
 	r.status = admin.SyncStatus{Sync: p.Sync, Node: s.cfg.ID, Began: time.Now()}
 	copier, err := s.cfg.Mesh.NewCopier(r)
@@ -179,14 +187,17 @@ func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
-	if old != nil && old.Plan.revision == p.revision {
+	if old != nil && old.Plan.revision == p.revision && !old.hasEnded {
+		if why == byRequest {
+			old.isRepeatRequested = true
+		}
 		return nil
 	}
 	isStarted := s.cfg.Background.Start(ctx, func(ctx context.Context) {
 		s.cfg.Log.Info("a sync begins", "repositories", p.Repo)
 		err := r.execute(ctx)
 		isOvertaken := ctx.Err() == nil && s.store.storeOutcome(ctx, r, err)
-		s.removeRun(r)
+		s.endRun(ctx, r)
 		if isOvertaken {
 			s.StartDue(ctx)
 		}
@@ -199,6 +210,24 @@ func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream
 	}
 	s.runs[p.key] = r
 	return nil
+}
+
+// endRun starts the run that was requested during r, if any. r stays listed until then, so that the status never says
+// "current" in between.
+func (s *Scheduler) endRun(ctx context.Context, r *Run) {
+	defer s.removeRun(r)
+
+	s.mu.Lock()
+	r.hasEnded = true
+	isRepeated := r.isRepeatRequested && s.runs[r.Plan.key] == r
+	s.mu.Unlock()
+
+	if !isRepeated || ctx.Err() != nil {
+		return
+	}
+	if err := s.RunNow(ctx, r.Plan.Repo); err != nil {
+		s.cfg.Log.Warn("a sync could not begin", "repositories", r.Plan.Repo, "error", err)
+	}
 }
 
 // removeRun forgets a run that has ended, unless another has replaced it.
@@ -230,7 +259,7 @@ func (s *Scheduler) RunNow(ctx context.Context, repo string) error {
 	}
 	for _, id := range s.cfg.Mesh.RankCoordinators(u) {
 		if id == s.cfg.ID && s.cfg.HasEgress {
-			return s.startRun(ctx, p, u)
+			return s.startRun(ctx, p, u, byRequest)
 		}
 		if id == s.cfg.ID {
 			continue
@@ -264,7 +293,7 @@ func (s *Scheduler) startByKey(ctx context.Context, key string) error {
 	}
 	for _, p := range plans {
 		if u := s.store.findUpstream(p); p.key == key && u != nil {
-			return s.startRun(ctx, p, u)
+			return s.startRun(ctx, p, u, byRequest)
 		}
 	}
 	return oci.ErrNotFound.Because("the sync has been removed")

@@ -241,3 +241,28 @@ func TestARemovedSyncLeavesNoOutcome(t *testing.T) {
 		}
 	})
 }
+
+// A run may have listed the tags before the last push to the upstream, after which an operator asks for a run.
+func TestRequestsDuringARunStartOneMore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newTestMesh(t, "")
+		m.nodes["a"].StartDue(t.Context())
+		synctest.Wait()
+
+		m.nodes["a"].StartDue(t.Context())
+		m.must(m.nodes["a"].RunNow(t.Context(), testRepo))
+		m.must(m.nodes["b"].RunNow(t.Context(), testRepo))
+		time.Sleep(copyTime)
+		synctest.Wait()
+		if running := m.nodes["a"].localRunStatuses(); len(running) != 1 {
+			t.Errorf("after the first run, %d runs are under way; want the requested one", len(running))
+		}
+
+		m.nodes["a"].StartDue(t.Context())
+		time.Sleep(3 * copyTime)
+		synctest.Wait()
+		if want := []string{"a 00:00", "a 00:09"}; !slices.Equal(m.runs, want) {
+			t.Errorf("two requests during a run led to the runs %q; want %q", m.runs, want)
+		}
+	})
+}
