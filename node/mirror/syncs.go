@@ -36,6 +36,11 @@ func (m *Mirror) RunSync(ctx context.Context, repo string) error {
 	return m.scheduler.RunNow(ctx, repo)
 }
 
+// startNewSync is a method because the store of syncs, which calls it, is created before the scheduler.
+func (m *Mirror) startNewSync(ctx context.Context, repo string) error {
+	return m.scheduler.StartNew(ctx, repo)
+}
+
 // SyncStatus implements api.Syncer.
 func (m *Mirror) SyncStatus(ctx context.Context) (admin.SyncsStatus, error) {
 	return m.scheduler.Status(ctx)

@@ -29,7 +29,7 @@ func (m *Mirror) openSettings() {
 		CheckLevel:        m.Catalog.CheckLevel,
 	})
 	m.waiting = waiting.NewStore(m.settings, m.Catalog.ReadClocks)
-	m.syncs = syncs.NewStore(m.settings, m.upstreams, m.RunSync, m.Log)
+	m.syncs = syncs.NewStore(m.settings, m.upstreams, m.startNewSync, m.Log)
 }
 
 // NewForDryRun returns a Mirror of a mesh without repositories, of which only Sections and

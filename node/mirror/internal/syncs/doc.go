@@ -6,7 +6,7 @@
 //
 //	scheduler.go  Scheduler: starts the runs that are due, and stops obsolete ones; begin here
 //	run.go        Run: the status of one run, and how it ends
-//	outcome.go    the stored result of a run, and how a loss withdraws it
+//	outcome.go    the stored result of a run, and how a loss or a request outdates it
 //	status.go     which syncs are running or behind
 //	store.go      Store: reads the syncs
 //	settings.go   adds, changes and removes them

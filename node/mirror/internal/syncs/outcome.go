@@ -24,6 +24,10 @@ type outcome struct {
 	IsProven bool `json:"proven,omitempty"`
 	// IsOvertaken means that a loss was reported during the run, which may have repaired it. The next run tells.
 	IsOvertaken bool `json:"overtaken,omitempty"`
+	// Requests counts the calls of Store.storeRequest. A run that began before the last one does not answer it.
+	Requests uint64 `json:"requests,omitempty"`
+	// RequestOf is the revision of the sync for which a request is still unanswered, or zero.
+	RequestOf uint64 `json:"requestOf,omitempty"`
 }
 
 // markLoss withdraws what o says about the sync's images.
@@ -34,6 +38,19 @@ func (o *outcome) markLoss() {
 	}
 	o.Early = true
 	o.IsProven = false
+}
+
+// keepChangesDuringRun carries over the losses and requests that were stored while the run of o was under way.
+func (o *outcome) keepChangesDuringRun(stored outcome) {
+	if stored.Losses != o.Losses {
+		o.Losses = stored.Losses
+		o.IsOvertaken = true
+		o.markLoss()
+	}
+	if stored.Requests != o.Requests {
+		o.Requests = stored.Requests
+		o.RequestOf = stored.RequestOf
+	}
 }
 
 // OnLoss marks the syncs that cover one of repos as behind, also those that are running, so that they run again
@@ -57,10 +74,26 @@ func (st *Store) OnLoss(ctx context.Context, repos []string) error {
 	return err
 }
 
+// storeRequest makes a sync due until a run has begun and ended. The request outlasts the coordinator, so that the
+// outcome of an earlier run is never taken for its answer.
+func (st *Store) storeRequest(ctx context.Context, requested *Plan) error {
+	_, err := settings.Update(ctx, st.settings, "", func(change *settings.Plan) error {
+		p, err := syncKind{st}.findPlan(change, requested.Repo)
+		if err != nil {
+			return err
+		}
+
+		o := p.last
+		o.Requests++
+		o.RequestOf = p.revision
+		return outcomeTable().Put(change, p.key, o)
+	})
+	return err
+}
+
 // storeOutcome records how a run ended, so that any node can report it and the next coordinator
-// does not repeat it. A run that was stopped, or whose sync has changed, leaves no outcome. It
-// reports whether a loss during the run has made the next one due.
-func (st *Store) storeOutcome(ctx context.Context, r *Run, runErr error) (isOvertaken bool) {
+// does not repeat it. A run that was stopped, or whose sync has changed, leaves no outcome.
+func (st *Store) storeOutcome(ctx context.Context, r *Run, runErr error) (isStored bool) {
 	if errors.Is(runErr, errRunStopped) {
 		st.log.Info("a sync ends early", "repositories", r.Plan.Repo, "why", runErr)
 		return false
@@ -76,10 +109,8 @@ func (st *Store) storeOutcome(ctx context.Context, r *Run, runErr error) (isOver
 			return err
 		}
 		for _, row := range stored {
-			if row.ID == r.Plan.key && row.Value.Losses != o.Losses {
-				o.Losses = row.Value.Losses
-				o.IsOvertaken = true
-				o.markLoss()
+			if row.ID == r.Plan.key {
+				o.keepChangesDuringRun(row.Value)
 			}
 		}
 		return outcomeTable().Put(p, r.Plan.key, o)
@@ -88,7 +119,7 @@ func (st *Store) storeOutcome(ctx context.Context, r *Run, runErr error) (isOver
 		st.log.Warn("the end of a sync could not be recorded; it will be repeated", "repositories", o.Repo, "error", err)
 	}
 	st.deleteOrphanedOutcomes(ctx) // the sync may have been removed between the check and the write
-	return err == nil && o.IsOvertaken
+	return err == nil
 }
 
 // deleteOrphanedOutcomes deletes stored outcomes whose sync does not exist. StartDue calls it

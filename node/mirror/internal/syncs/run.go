@@ -40,13 +40,8 @@ type Run struct {
 	store     *Store
 	copier    Copier
 	summarize func(error) string
-	// isScheduled is false for a run that an operator started outside the sync's hours. Their end does
-	// not stop it.
+	// isScheduled is false for a run that an operator requested. The end of the sync's hours does not stop it.
 	isScheduled bool
-
-	// The Scheduler's lock guards these two.
-	isRepeatRequested bool // an operator has asked for a run since this one began
-	hasEnded          bool // a request now starts a run by itself
 
 	checkedVersion atomic.Uint64 // settings version at which the sync was last found unchanged
 
@@ -174,7 +169,9 @@ func (r *Run) finalOutcome(runErr error) outcome {
 	}
 	r.statusMu.Lock()
 	defer r.statusMu.Unlock()
-	o := outcome{Of: r.Plan.revision, UpstreamRevision: r.Upstream.Revision, SyncStatus: s, Losses: r.Plan.last.Losses}
+	o := outcome{Of: r.Plan.revision, UpstreamRevision: r.Upstream.Revision, SyncStatus: s}
+	o.Losses = r.Plan.last.Losses
+	o.Requests = r.Plan.last.Requests
 	o.Early = runErr != nil || r.retrySoon
 	o.IsProven = !o.Early || r.Plan.IsProven()
 	return o

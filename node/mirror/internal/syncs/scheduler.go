@@ -82,7 +82,13 @@ func (p *Plan) nextRunTime() time.Time {
 	return p.last.Ended.Add(p.Every)
 }
 
-func (p *Plan) isDue() bool { return !time.Now().Before(p.nextRunTime()) }
+// isRequested reports whether an operator has asked for a run, and none has begun and ended since.
+func (p *Plan) isRequested() bool { return p.last.RequestOf != 0 && p.last.RequestOf == p.revision }
+
+func (p *Plan) isDue() bool { return p.isRequested() || !time.Now().Before(p.nextRunTime()) }
+
+// mayRunAt reports whether the sync's hours allow a run. They do not limit a requested one.
+func (p *Plan) mayRunAt(now time.Time) bool { return p.isRequested() || p.hours.contains(now) }
 
 // StartDue starts the syncs that are due and whose upstream this node coordinates, and stops the
 // runs that have become obsolete. Call it periodically.
@@ -92,7 +98,7 @@ func (s *Scheduler) StartDue(ctx context.Context) {
 	runs := s.snapshotRuns()
 	hasWork := len(runs) > 0
 	for _, p := range plans {
-		hasWork = hasWork || (p.isDue() && p.hours.contains(time.Now()))
+		hasWork = hasWork || (p.isDue() && p.mayRunAt(time.Now()))
 	}
 	if err == nil && !hasWork {
 		return
@@ -118,11 +124,11 @@ func (s *Scheduler) StartDue(ctx context.Context) {
 	}
 	for _, p := range plans {
 		u := s.store.findUpstream(p)
-		if !p.isDue() || !p.hours.contains(time.Now()) || u == nil || !u.IsOnline() {
+		if !p.isDue() || !p.mayRunAt(time.Now()) || u == nil || !u.IsOnline() {
 			continue
 		}
 		if isCoordinator, _ := s.isCoordinatorOf(ctx, u); isCoordinator {
-			if err := s.startRun(ctx, p, u, bySchedule); err != nil {
+			if err := s.startRun(ctx, p, u); err != nil {
 				s.cfg.Log.Warn("a sync could not begin", "repositories", p.Repo, "error", err)
 			}
 		}
@@ -166,18 +172,11 @@ func (s *Scheduler) isCoordinatorOf(ctx context.Context, u *upstreams.Upstream) 
 	return false, true
 }
 
-// trigger says why a run is started.
-type trigger int
-
-const (
-	bySchedule trigger = iota
-	byRequest
-)
-
-// startRun runs a sync in the background, and stops a run of an earlier revision. A run of this revision goes on. It may
-// have listed the upstream's tags before a request, so another run then follows it.
-func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream, why trigger) error {
-	r := &Run{Plan: p, Upstream: u, store: s.store, summarize: s.cfg.SummarizeError, isScheduled: p.hours.contains(time.Now())}
+// startRun runs a sync in the background, unless this revision of it is running. A run of an
+// earlier revision is stopped.
+func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream) error {
+	r := &Run{Plan: p, Upstream: u, store: s.store, summarize: s.cfg.SummarizeError}
+	r.isScheduled = !p.isRequested() && p.hours.contains(time.Now())
 	r.status = admin.SyncStatus{Sync: p.Sync, Node: s.cfg.ID, Began: time.Now()}
 	copier, err := s.cfg.Mesh.NewCopier(r)
 	if err != nil {
@@ -187,19 +186,16 @@ func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
-	if old != nil && old.Plan.revision == p.revision && !old.hasEnded {
-		if why == byRequest {
-			old.isRepeatRequested = true
-		}
+	if old != nil && old.Plan.revision == p.revision {
 		return nil
 	}
 	isStarted := s.cfg.Background.Start(ctx, func(ctx context.Context) {
 		s.cfg.Log.Info("a sync begins", "repositories", p.Repo)
 		err := r.execute(ctx)
-		isOvertaken := ctx.Err() == nil && s.store.storeOutcome(ctx, r, err)
-		s.endRun(ctx, r)
-		if isOvertaken {
-			s.StartDue(ctx)
+		isStored := ctx.Err() == nil && s.store.storeOutcome(ctx, r, err)
+		s.removeRun(r)
+		if isStored {
+			s.StartDue(ctx) // a loss or a request during the run has made the next one due
 		}
 	})
 	if !isStarted {
@@ -210,24 +206,6 @@ func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream
 	}
 	s.runs[p.key] = r
 	return nil
-}
-
-// endRun starts the run that was requested during r, if any. r stays listed until then, so that the status never says
-// "current" in between.
-func (s *Scheduler) endRun(ctx context.Context, r *Run) {
-	defer s.removeRun(r)
-
-	s.mu.Lock()
-	r.hasEnded = true
-	isRepeated := r.isRepeatRequested && s.runs[r.Plan.key] == r
-	s.mu.Unlock()
-
-	if !isRepeated || ctx.Err() != nil {
-		return
-	}
-	if err := s.RunNow(ctx, r.Plan.Repo); err != nil {
-		s.cfg.Log.Warn("a sync could not begin", "repositories", r.Plan.Repo, "error", err)
-	}
 }
 
 // removeRun forgets a run that has ended, unless another has replaced it.
@@ -246,25 +224,55 @@ func (s *Scheduler) snapshotRuns() map[string]*Run {
 	return maps.Clone(s.runs)
 }
 
-// RunNow starts the sync of a pattern, whatever its schedule. Any node accepts the request, and the upstream's coordinator starts
-// the run.
+// RunNow has the sync of a pattern run, whatever its schedule and hours. Any node accepts the request. A run that is under way
+// may have listed the upstream's tags already, so another follows it.
 func (s *Scheduler) RunNow(ctx context.Context, repo string) error {
-	p, err := s.store.findSync(ctx, repo)
+	p, u, err := s.findRunnable(ctx, repo)
 	if err != nil {
 		return err
 	}
+	if err := s.store.storeRequest(ctx, p); err != nil {
+		return err
+	}
+	return s.startAtCoordinator(ctx, p.key, u)
+}
+
+// StartNew starts a sync that has just been added or changed, ahead of its coordinator's next call of StartDue.
+func (s *Scheduler) StartNew(ctx context.Context, repo string) error {
+	p, u, err := s.findRunnable(ctx, repo)
+	if err != nil {
+		return err
+	}
+	return s.startAtCoordinator(ctx, p.key, u)
+}
+
+// findRunnable returns the sync of a pattern and its upstream, or an error if no node may contact that now.
+func (s *Scheduler) findRunnable(ctx context.Context, repo string) (*Plan, *upstreams.Upstream, error) {
+	p, err := s.store.findSync(ctx, repo)
+	if err != nil {
+		return nil, nil, err
+	}
+
 	u := s.store.findUpstream(p)
 	if u == nil || !u.IsOnline() {
-		return oci.ErrUnavailable.Because("%s is not contacted now: it is offline or removed", p.folder)
+		return nil, nil, oci.ErrUnavailable.Because("%s is not contacted now: it is offline or removed", p.folder)
 	}
+	if len(s.cfg.Mesh.RankCoordinators(u)) == 0 {
+		return nil, nil, upstreams.ErrNoNodeReachable
+	}
+	return p, u, nil
+}
+
+// startAtCoordinator starts the sync with this key at the first coordinator of u that may contact it.
+func (s *Scheduler) startAtCoordinator(ctx context.Context, key string, u *upstreams.Upstream) error {
 	for _, id := range s.cfg.Mesh.RankCoordinators(u) {
 		if id == s.cfg.ID && s.cfg.HasEgress {
-			return s.startRun(ctx, p, u, byRequest)
+			return s.startByKey(ctx, key)
 		}
 		if id == s.cfg.ID {
 			continue
 		}
-		if _, err := s.cfg.Mesh.AskPeer(ctx, id, p.key); !errors.Is(err, upstreams.ErrNoEgress) {
+		if _, err := s.cfg.Mesh.AskPeer(ctx, id, key); !errors.Is(err, upstreams.ErrNoEgress) {
 			return err
 		}
 	}
@@ -281,8 +289,8 @@ func (s *Scheduler) AnswerPeer(ctx context.Context, startKey string) (map[string
 	return s.localRunStatuses(), nil
 }
 
-// startByKey starts a sync on this node at a peer's request. It first catches up with the
-// leader, because the sync may have just been added.
+// startByKey starts a sync on this node. It first catches up with the leader, because the sync may have
+// just been added or requested.
 func (s *Scheduler) startByKey(ctx context.Context, key string) error {
 	if err := s.store.settings.Sync(ctx); err != nil {
 		return err
@@ -293,7 +301,7 @@ func (s *Scheduler) startByKey(ctx context.Context, key string) error {
 	}
 	for _, p := range plans {
 		if u := s.store.findUpstream(p); p.key == key && u != nil {
-			return s.startRun(ctx, p, u, byRequest)
+			return s.startRun(ctx, p, u)
 		}
 	}
 	return oci.ErrNotFound.Because("the sync has been removed")

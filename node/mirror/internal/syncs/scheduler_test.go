@@ -266,3 +266,37 @@ func TestRequestsDuringARunStartOneMore(t *testing.T) {
 		}
 	})
 }
+
+func TestARequestOutlastsItsCoordinator(t *testing.T) {
+	for _, minutes := range []int{5, 20} { // during the scheduled run, and after it
+		synctest.Test(t, func(t *testing.T) {
+			m := newTestMesh(t, "00:00-00:15")
+			m.pass(minutes)
+			m.must(m.nodes["b"].RunNow(t.Context(), testRepo))
+			time.Sleep(6 * time.Minute)
+			synctest.Wait()
+			interrupted := slices.Clone(m.runs)
+
+			m.nodes["a"].snapshotRuns()[syncKey(testRepo)].stop(errors.New("its node has died"))
+			m.ranking = []string{"b"}
+			m.expect(admin.SyncDue, interrupted...)
+
+			resumed := "b" + time.Now().UTC().Format(" 15:04")
+			m.pass(120)
+			m.expect(admin.SyncCurrent, append(interrupted, resumed)...)
+		})
+	}
+}
+
+func TestARefusedRequestIsNotStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newTestMesh(t, "")
+		m.pass(15)
+
+		m.ranking = nil
+		if err := m.nodes["b"].RunNow(t.Context(), testRepo); !errors.Is(err, upstreams.ErrNoNodeReachable) {
+			t.Errorf("a request without a coordinator returns %v; want a refusal", err)
+		}
+		m.expect(admin.SyncCurrent, "a 00:00")
+	})
+}

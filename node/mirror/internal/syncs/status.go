@@ -90,12 +90,15 @@ func (s *Scheduler) Status(ctx context.Context) (status admin.SyncsStatus, err e
 		now := time.Now()
 		one := p.storedStatus(now)
 		one.Next = p.hours.nextOpenTime(p.nextRunTime())
+		if p.isRequested() {
+			one.Next = now
+		}
 		if live, isRunning := running[p.key]; isRunning {
 			live.Succeeded = one.Succeeded
 			live.Added = one.Added
 			live.Overdue = one.Overdue
 			one = live
-		} else if p.isDue() && !p.hours.contains(now) {
+		} else if p.isDue() && !p.mayRunAt(now) {
 			one.Next = p.hours.nextOpenTime(now)
 			if one.State == admin.SyncDue {
 				one.State = admin.SyncWaiting

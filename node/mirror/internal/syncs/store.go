@@ -23,7 +23,7 @@ type Store struct {
 	plans     settings.Cache[[]*Plan]
 }
 
-// NewStore returns a Store. It calls start, which is usually Scheduler.RunNow, after it has committed a sync.
+// NewStore returns a Store. It calls start, which is usually Scheduler.StartNew, after it has committed a sync.
 func NewStore(stored settings.Store, all *upstreams.Store, start func(ctx context.Context, pattern string) error, log *slog.Logger) *Store {
 	return &Store{settings: stored, upstreams: all, start: start, log: log}
 }

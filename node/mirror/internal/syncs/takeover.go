@@ -48,6 +48,9 @@ func checkUpstreamFullyCopied(u *upstreams.Upstream, plans []*Plan, running map[
 		if live, isRunning := running[p.key]; isRunning && !live.Began.Equal(p.last.Began) {
 			return oci.ErrConflict.Because("the sync %s is running: wait until flotilla sync status says current", p.Repo)
 		}
+		if p.isRequested() {
+			return oci.ErrConflict.Because("the requested run of the sync %s has not ended: wait until flotilla sync status says current, or use --force to go without it", p.Repo)
+		}
 		if !p.hasCopiedAll() {
 			return oci.ErrConflict.Because("the sync %s has not copied everything: see flotilla sync status, or use --force to give up the rest", p.Repo)
 		}

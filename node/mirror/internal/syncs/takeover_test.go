@@ -29,6 +29,8 @@ func TestATakeOverNeedsASyncThatHasCopiedEverything(t *testing.T) {
 		"everything is copied":     {syncs: []admin.Sync{all, part}},
 		"its run is just ending":   {syncs: []admin.Sync{all}, liveBegan: atHour(1)},
 		"another run has begun":    {syncs: []admin.Sync{all}, liveBegan: atHour(2), refusal: "is running"},
+		"a requested run":          {syncs: []admin.Sync{all}, change: func(o *outcome) { o.RequestOf = o.Of }, refusal: "requested run"},
+		"an obsolete request":      {syncs: []admin.Sync{all}, change: func(o *outcome) { o.RequestOf = o.Of - 1 }},
 		"no sync":                  {refusal: "no sync has copied"},
 		"no sync, but offline":     {isOffline: true},
 		"a failed run":             {syncs: []admin.Sync{all}, change: func(o *outcome) { o.State = admin.SyncBehind }, refusal: "has not copied", isUnproven: true},
