@@ -263,7 +263,7 @@ func badCopy(ctx context.Context, w *world, _ options) error {
 			switch err := w.pull(pulling, n, i); {
 			case err == nil:
 				w.fail("wrong bytes", "%s serves %s, of which it can reach no good copy", n.Name, d)
-			case errors.Is(err, context.DeadlineExceeded):
+			case pulling.Err() != nil && ctx.Err() == nil:
 				w.fail("served", "%s holds a pull of %s for %s, although it can reach no good copy", n.Name, d, refusalTimeout)
 			}
 		})
